@@ -8,7 +8,7 @@ use blixard_api::v1::LeaderRequest;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_core::model::{ClusterState, Departure, Node, Role};
 use blixard_model::{NodeId, NodeName};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -27,15 +27,11 @@ const PREFERRED_PROBES: u32 = 3;
 pub(crate) struct LastBuilder(Arc<Mutex<Option<NodeId>>>);
 
 impl LastBuilder {
-    fn last(&self) -> MutexGuard<'_, Option<NodeId>> {
-        self.0.lock()
-    }
-
     /// Returns the first builder node that responds. Prefers the builder that was used last, so that an upload and its
     /// deployment reach the same builder.
     pub(crate) async fn find(&self, server: &Server) -> Result<(NodeName, Channel), Status> {
         server.linearize().await?;
-        let last = *self.last();
+        let last = *self.0.lock();
         let builders = server.state.read(|state| builders(state, server.node, last));
         let mut failures = Vec::new();
         for (node, name) in builders {
@@ -49,7 +45,7 @@ impl LastBuilder {
             }
             match probed {
                 Ok(channel) => {
-                    *self.last() = Some(node);
+                    *self.0.lock() = Some(node);
                     return Ok((name, channel));
                 }
                 Err(reason) => failures.push(format!("{name}: {reason}")),

@@ -55,10 +55,8 @@ impl Observer for Unattended {
 }
 
 async fn report(server: &Server, round: &GitopsRound, report: GitopsReport) -> Result<Outcome, Status> {
-    Ok(server
-        .proposer()
-        .submit(Command::Automation(AutomationCommand::Report { round: round.clone(), report }))
-        .await?)
+    let command = AutomationCommand::Report { round: round.clone(), report };
+    Ok(server.proposer().submit(Command::Automation(command)).await?)
 }
 
 /// Records the result of a poll that builds nothing, unless the state has it already.
@@ -162,11 +160,8 @@ async fn while_current<T>(
     round: &GitopsRound,
     work: impl Future<Output = T>,
 ) -> Result<T, Status> {
-    let mut changes = server.state.changes();
-    let is_current = || {
-        server.state.read(|state| state.gitops.get(&round.name).is_some_and(|now| now.round == round.round))
-    };
-    let outdated = async { while is_current() && changes.changed().await.is_ok() {} };
+    let outdated =
+        server.state.until(|state| state.gitops.get(&round.name).is_none_or(|now| now.round != round.round));
     tokio::select! {
         done = work => Ok(done),
         () = outdated => Err(Status::aborted("the poll is outdated")),

@@ -136,19 +136,6 @@ pub struct Builder {
 }
 
 impl Server {
-    /// Returns a handle that proposes commands to the Raft log, forwarding them to the leader.
-    pub fn proposer(&self) -> Proposer {
-        let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.consensus), clock, entropy).with_state_store(&self.state)
-    }
-
-    /// Returns a handle that proposes commands to the local Raft log. It fails instead of forwarding if this server is
-    /// not the leader.
-    pub(crate) fn proposer_here(&self) -> Proposer {
-        let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
-        Proposer::new(Arc::clone(&self.log), clock, entropy).with_state_store(&self.state)
-    }
-
     /// The other nodes with the `server` role, according to the local cluster state.
     pub(crate) fn other_servers(&self) -> Vec<NodeId> {
         self.state.read(|state| {

@@ -10,6 +10,7 @@ use blixard_convert::principal::told_principal;
 use blixard_core::model::command::{Command, Outcome};
 use blixard_core::model::{PeerStatus, Principal, Role};
 use blixard_model::{CertificateSerial, NodeId, RequestId};
+use blixard_pki::TokenSecret;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
@@ -48,6 +49,12 @@ impl Server {
             return Ok(RequestId(self.entropy.id()));
         }
         Ok(RequestId(blixard_convert::random_id("request_id", bytes)?))
+    }
+
+    /// Generates the secret of a join token or of an API token.
+    pub(crate) fn token_secret(&self) -> Result<TokenSecret, Status> {
+        let secret = [self.entropy.id(), self.entropy.id()].concat().try_into().map(TokenSecret);
+        secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))
     }
 
     /// Proposes a command to the Raft log on behalf of an API caller, using the request ID of the call.

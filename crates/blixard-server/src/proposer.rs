@@ -15,6 +15,7 @@ use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
 use blixard_model::RequestId;
 
+use crate::Server;
 use crate::state_store::StateStore;
 
 #[derive(Clone)]
@@ -23,8 +24,8 @@ pub struct Proposer {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     by: Option<Principal>,
-    /// Provides the active state machine version. Without it, no command is refused.
-    state_store: Option<Arc<StateStore>>,
+    /// Provides the active state machine version.
+    state_store: Arc<StateStore>,
 }
 
 /// Why a proposal failed. The command may still have been applied.
@@ -72,15 +73,28 @@ impl ProposeFailure {
 /// Delay before retrying a command that was rejected because of too many recent requests.
 const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-impl Proposer {
-    pub(crate) fn new(consensus: SharedConsensus, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
-        Self { consensus, clock, entropy, by: None, state_store: None }
+impl Server {
+    /// Returns a handle that proposes commands to the Raft log, forwarding them to the leader.
+    pub fn proposer(&self) -> Proposer {
+        Proposer::new(self, &self.consensus)
     }
 
-    /// Makes the proposer refuse commands according to the active state machine version.
-    #[must_use]
-    pub(crate) fn with_state_store(self, state_store: &Arc<StateStore>) -> Self {
-        Self { state_store: Some(Arc::clone(state_store)), ..self }
+    /// Returns a handle that proposes commands to the local Raft log. It fails instead of forwarding if this server is
+    /// not the leader.
+    pub(crate) fn proposer_here(&self) -> Proposer {
+        Proposer::new(self, &self.log)
+    }
+}
+
+impl Proposer {
+    fn new(server: &Server, consensus: &SharedConsensus) -> Self {
+        Self {
+            consensus: Arc::clone(consensus),
+            clock: Arc::clone(&server.clock),
+            entropy: Arc::clone(&server.entropy),
+            by: None,
+            state_store: Arc::clone(&server.state),
+        }
     }
 
     /// Sets the caller that each proposed command is attributed to.
@@ -96,11 +110,8 @@ impl Proposer {
 
     /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
-        let mut encoding = Encoding::Legacy;
-        if let Some(store) = &self.state_store {
-            store.read(|state| state.admit(&command))?;
-            encoding = store.encoding();
-        }
+        self.state_store.read(|state| state.admit(&command))?;
+        let encoding = self.state_store.encoding();
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
         let applied = self.consensus.propose(encode(&envelope, encoding)?).await?;
         Ok(decode_outcome(&applied.outcome)??)
@@ -111,7 +122,12 @@ impl Proposer {
         self.propose(self.fresh_request(), command).await
     }
 
-    /// Like `propose`, but retries while the cluster's table of recent request IDs is full.
+    /// Like `submit`, but retries while the cluster's table of recent request IDs is full.
+    pub(crate) async fn submit_with_retry(&self, command: Command) -> Result<Outcome, ProposeFailure> {
+        self.propose_with_retry(self.fresh_request(), command).await
+    }
+
+    /// Like `submit_with_retry`, with a given request ID.
     pub(crate) async fn propose_with_retry(
         &self,
         request: RequestId,
@@ -147,7 +163,8 @@ mod tests {
         let roles = [blixard_core::model::Role::Server].into();
         bench.elsewhere.append(init);
         bench.elsewhere.append(Command::RegisterNode { node, name, roles });
-        let proposer = bench.server.proposer().with_state_store(&bench.elsewhere.state_store);
+        let proposer =
+            Proposer { state_store: Arc::clone(&bench.elsewhere.state_store), ..bench.server.proposer() };
 
         let restart = Command::RestartVm { vm: "web".parse().unwrap() };
         let refused = status::propose(&proposer.propose(RequestId([1; 16]), restart).await.unwrap_err());

@@ -52,9 +52,8 @@ impl ReplacementCheck {
 
     /// Returns once this server is replaced. After the first round, it asks only the peers that are missing.
     pub async fn watch(&self, raft: &(impl Consensus + Membership)) -> RecoveryNotice {
-        let mut changes = self.state.changes();
         // A server without peers sleeps.
-        while self.state.read(|state| state.nodes.len() < 2) && changes.changed().await.is_ok() {}
+        self.state.until(|state| state.nodes.len() >= 2).await;
         let mut asked = self.ask(|_| true).await;
         loop {
             match asked {
@@ -102,11 +101,9 @@ impl ReplacementCheck {
         peers.sort_unstable();
         let request =
             RecoveriesRequest { name, incarnation: incarnation.0, is_replaced: self.stored()?.is_some() };
-        let mut answers: FuturesUnordered<_> = peers
-            .into_iter()
-            .take(PEERS_MAX)
-            .map(|(_, peer)| self.notices_of(peer, request.clone()))
-            .collect();
+        peers.truncate(PEERS_MAX);
+        let mut answers: FuturesUnordered<_> =
+            peers.into_iter().map(|(_, peer)| self.notices_of(peer, request.clone())).collect();
         while let Some(notices) = answers.next().await {
             let mut notices = notices.iter().flatten().filter_map(notice_from);
             if let Some(notice) =

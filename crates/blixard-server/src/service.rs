@@ -40,7 +40,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
-use crate::audit::service::{AuditApi, AuditPeerApi};
+use crate::audit::service::AuditApi;
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::{
@@ -66,7 +66,7 @@ pub struct Services {
     pub access: Bounded<AccessServiceServer<access::service::AccessApi>>,
     pub audit: Bounded<AuditServiceServer<AuditApi>>,
     /// The gRPC service from which other servers copy the audit log.
-    pub audit_peer: Bounded<AuditPeerServiceServer<AuditPeerApi>>,
+    pub audit_peer: Bounded<AuditPeerServiceServer<AuditApi>>,
     pub build: Bounded<BuildServiceServer<deploy::service::build::BuildApi>>,
     pub cluster: Bounded<ClusterServiceServer<cluster::service::ClusterApi>>,
     pub deploy: Bounded<DeployServiceServer<deploy::service::DeployApi>>,
@@ -74,7 +74,7 @@ pub struct Services {
     pub gitops: Bounded<GitopsServiceServer<gitops::service::GitopsApi>>,
     /// The gRPC service through which the leader has a builder poll a repository.
     pub gitops_peer: Bounded<GitopsPeerServiceServer<gitops::service::GitopsApi>>,
-    pub guest: Bounded<GuestServiceServer<vm::service::guest::GuestApi>>,
+    pub guest: Bounded<GuestServiceServer<vm::service::VmApi>>,
     /// The gRPC service that host agents call.
     pub host: HostServiceServer<fencing::service::HostApi>,
     /// The gRPC service that machines call to join the cluster.
@@ -83,7 +83,7 @@ pub struct Services {
     pub network: Bounded<NetworkServiceServer<network::service::NetworkApi>>,
     pub operation: Bounded<OperationServiceServer<data::service::DataApi>>,
     /// The gRPC service that hosts call during an operation.
-    pub operation_peer: Bounded<OperationPeerServiceServer<data::service::peer::OperationPeerApi>>,
+    pub operation_peer: Bounded<OperationPeerServiceServer<data::service::DataApi>>,
     pub snapshot: Bounded<SnapshotServiceServer<data::service::DataApi>>,
     pub volume_file: Bounded<VolumeFileServiceServer<data::service::DataApi>>,
     pub volume_backup: Bounded<VolumeBackupServiceServer<data::service::DataApi>>,
@@ -92,10 +92,10 @@ pub struct Services {
     pub placement: Bounded<PlacementServiceServer<scheduler::service::PlacementApi>>,
     pub secret: Bounded<SecretServiceServer<secret::service::SecretApi>>,
     /// The gRPC service from which hosts fetch secrets, and servers the cluster key.
-    pub secret_peer: Bounded<SecretPeerServiceServer<secret::service::peer::SecretPeerApi>>,
+    pub secret_peer: Bounded<SecretPeerServiceServer<secret::service::SecretApi>>,
     pub task: Bounded<TaskServiceServer<task::service::TaskApi>>,
     pub vm: Bounded<VmServiceServer<vm::service::VmApi>>,
-    pub volume: Bounded<VolumeServiceServer<data::service::volume::VolumeApi>>,
+    pub volume: Bounded<VolumeServiceServer<data::service::DataApi>>,
 }
 
 /// Creates the service for users and API tokens. `listen` is the address of this server's TLS listener.
@@ -118,54 +118,45 @@ pub fn network_service(
 /// The service for a node's Nix store.
 pub type StoreService = Bounded<StoreServiceServer<StoreApi>>;
 
-pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
+pub fn services(server: &Server, builds: BuildsInFlight, hosts: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
-    let data = data::service::DataApi {
-        server: server.clone(),
-        hosts: Arc::clone(&consoles),
-        tasks: builds.clone(),
-    };
+    let data =
+        data::service::DataApi { server: server.clone(), hosts: Arc::clone(&hosts), tasks: builds.clone() };
     let gitops = gitops::service::GitopsApi {
         server: server.clone(),
         builds: builds.clone(),
-        hosts: Arc::clone(&consoles),
+        hosts: Arc::clone(&hosts),
     };
+    let vms = vm::service::VmApi { server: server.clone(), hosts: Arc::clone(&hosts) };
+    let monitoring = monitor::service::MonitoringApi::new(server.clone(), Arc::clone(&hosts));
     Services {
         build: Bounded(BuildServiceServer::new(deploy::service::build::BuildApi { server: server.clone() })),
         gitops: Bounded(GitopsServiceServer::new(gitops.clone())),
         gitops_peer: Bounded(GitopsPeerServiceServer::new(gitops)),
         access: access_service(&server, None),
         audit: Bounded(AuditServiceServer::new(AuditApi { server: server.clone() })),
-        audit_peer: Bounded(AuditPeerServiceServer::new(AuditPeerApi { server: server.clone() })),
+        audit_peer: Bounded(AuditPeerServiceServer::new(AuditApi { server: server.clone() })),
         cluster: Bounded(ClusterServiceServer::new(cluster::service::ClusterApi { server: server.clone() })),
         deploy: Bounded(DeployServiceServer::new(deploy::service::DeployApi {
             server: server.clone(),
             builds,
             builders: crate::builders::LastBuilder::default(),
-            hosts: Arc::clone(&consoles),
+            hosts: Arc::clone(&hosts),
         })),
         deployment: Bounded(DeploymentServiceServer::new(rollout::service::DeploymentApi {
             server: server.clone(),
-            hosts: Arc::clone(&consoles),
+            hosts: Arc::clone(&hosts),
         })),
-        guest: Bounded(GuestServiceServer::new(vm::service::guest::GuestApi {
-            server: server.clone(),
-            hosts: Arc::clone(&consoles),
-        })),
+        guest: Bounded(GuestServiceServer::new(vms.clone())),
         host: HostServiceServer::new(fencing::service::HostApi {
             server: server.clone(),
             network: network::service::feed::MapFeed::default(),
         }),
         join: JoinServiceServer::new(cluster::service::join::JoinApi { server: server.clone() }),
-        monitoring: Bounded(MonitoringServiceServer::new(monitor::service::MonitoringApi::new(
-            server.clone(),
-            Arc::clone(&consoles),
-        ))),
-        network: network_service(&server, Arc::clone(&consoles), None),
+        monitoring: Bounded(MonitoringServiceServer::new(monitoring)),
+        network: network_service(&server, hosts, None),
         operation: Bounded(OperationServiceServer::new(data.clone())),
-        operation_peer: Bounded(OperationPeerServiceServer::new(data::service::peer::OperationPeerApi {
-            server: server.clone(),
-        })),
+        operation_peer: Bounded(OperationPeerServiceServer::new(data.clone())),
         snapshot: Bounded(SnapshotServiceServer::new(data.clone())),
         volume_file: Bounded(VolumeFileServiceServer::new(data.clone())),
         volume_backup: Bounded(VolumeBackupServiceServer::new(data.clone())),
@@ -174,22 +165,23 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
             server: server.clone(),
         })),
         secret: Bounded(SecretServiceServer::new(secret::service::SecretApi { server: server.clone() })),
-        secret_peer: Bounded(SecretPeerServiceServer::new(secret::service::peer::SecretPeerApi {
+        secret_peer: Bounded(SecretPeerServiceServer::new(secret::service::SecretApi {
             server: server.clone(),
         })),
         task: Bounded(TaskServiceServer::new(task::service::TaskApi { server: server.clone() })),
-        volume: Bounded(VolumeServiceServer::new(data::service::volume::VolumeApi {
-            server: server.clone(),
-            data,
-        })),
-        vm: Bounded(VmServiceServer::new(vm::service::VmApi { server, consoles })),
+        volume: Bounded(VolumeServiceServer::new(data)),
+        vm: Bounded(VmServiceServer::new(vms)),
     }
+}
+
+/// Parses a field of a request.
+pub(crate) fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, Status> {
+    text.parse::<T>().map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Parses a field of a request that may be empty.
 pub(crate) fn parse_optional<T: FromStr<Err: Display>>(text: &str) -> Result<Option<T>, Status> {
-    let parsed = (!text.is_empty()).then(|| text.parse::<T>()).transpose();
-    parsed.map_err(|error| Status::invalid_argument(error.to_string()))
+    (!text.is_empty()).then(|| parse(text)).transpose()
 }
 
 /// Streams the messages that `work` sends, followed by its error if it fails. The stream drives the work, so dropping

@@ -128,6 +128,13 @@ impl StateStore {
     pub fn changes(&self) -> Changes {
         self.changes.listen()
     }
+
+    /// Returns once `condition` is true of the cluster state.
+    pub(crate) async fn until(&self, condition: impl Fn(&ClusterState) -> bool) {
+        let mut changes = self.changes();
+        // The subscription ends only with this store.
+        while !self.read(&condition) && changes.changed().await.is_ok() {}
+    }
 }
 
 impl ReplicatedMachine for StateStore {

@@ -109,6 +109,11 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
     }
 }
 
+/// Like [`rejection`], for an owned rejection of any subject.
+pub(crate) fn refused(cause: impl Into<Rejection>) -> Status {
+    rejection(&cause.into())
+}
+
 impl From<ProposeFailure> for Status {
     fn from(failure: ProposeFailure) -> Self {
         propose(&failure)
@@ -125,7 +130,7 @@ pub(crate) fn propose(failure: &ProposeFailure) -> Status {
 }
 
 pub(crate) fn unknown_vm(vm: &VmId) -> Status {
-    rejection(&Rejection::UnknownVm { vm: vm.clone() })
+    refused(Rejection::UnknownVm { vm: vm.clone() })
 }
 
 pub(crate) fn internal(error: impl Error + 'static) -> Status {
@@ -157,6 +162,11 @@ pub(crate) const SPLIT_HINT: &str = "deploy the flake in parts with `blixard dep
 /// error.
 pub(crate) fn is_remote(status: &Status) -> bool {
     status.source().is_none()
+}
+
+/// Passes on the remote service's own error. A transport error becomes `explain` of its cause.
+pub(crate) fn or_unreachable(status: Status, explain: impl FnOnce(String) -> Status) -> Status {
+    if is_remote(&status) { status } else { explain(first_line(&status)) }
 }
 
 /// Renders another server's status and its causes as one line.

@@ -72,9 +72,7 @@ impl AccessService for AccessApi {
     async fn apply_policy(&self, request: Request<ApplyPolicyRequest>) -> Reply<ApplyPolicyResponse> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         caller.audit_object("policy");
         self.server.require_trusted_node(&caller, "apply a policy")?;
         let id = server.request_id(&request.request_id)?;
@@ -157,9 +155,7 @@ impl AccessService for AccessApi {
         let server = &self.server;
         require_root_or_admin(request.extensions(), "the API's key", "rotate-api-key")?;
         let (request, caller) = server.called(request)?;
-        if !request.confirm {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(!request.confirm);
         caller.audit_object("API key");
         let request_id = server.request_id(&request.request_id)?;
         server.check_key_rotation().await?;

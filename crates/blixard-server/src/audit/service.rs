@@ -63,12 +63,7 @@ fn view(record: Record, server: String) -> AuditedCall {
     AuditedCall { at_ms: at, user: who, action, object, result: result.to_owned(), detail, server }
 }
 
-#[derive(Clone)]
-pub struct AuditPeerApi {
-    pub(crate) server: Server,
-}
-
-impl AuditPeerApi {
+impl AuditApi {
     /// The calling server. Hosts and builders must not read the calls of all tenants.
     fn follower(&self, extensions: &Extensions) -> Result<NodeId, Status> {
         match (extensions.get::<CallingNode>(), extensions.get::<PeerCertificate>()) {
@@ -85,7 +80,7 @@ impl AuditPeerApi {
 }
 
 #[tonic::async_trait]
-impl AuditPeerService for AuditPeerApi {
+impl AuditPeerService for AuditApi {
     type FollowStream = ResponseStream<AuditBatch>;
 
     async fn follow(&self, request: Request<FollowAuditRequest>) -> Reply<Self::FollowStream> {

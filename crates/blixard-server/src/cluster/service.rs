@@ -120,8 +120,8 @@ impl ClusterService for ClusterApi {
     }
 
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Reply<CreateTokenResponse> {
-        let (request, by) = self.server.with_principal(request)?;
-        self.make_token(request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        self.make_token(request, caller.principal()).await.map(Response::new)
     }
 
     async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Reply<ListTokensResponse> {
@@ -129,16 +129,14 @@ impl ClusterService for ClusterApi {
     }
 
     async fn revoke_token(&self, request: Request<RevokeTokenRequest>) -> Reply<RevokeTokenResponse> {
-        let (request, by) = self.server.with_principal(request)?;
-        self.revoke(request, by).await.map(Response::new)
+        let (request, caller) = self.server.called(request)?;
+        self.revoke(request, caller.principal()).await.map(Response::new)
     }
 
     async fn rotate_ca(&self, request: Request<RotateCaRequest>) -> Reply<RotateCaResponse> {
         require_root_or_admin(request.extensions(), "the certificate authority", "rotate-ca")?;
         let (request, caller) = self.server.called(request)?;
-        if request.status_only {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.status_only);
         self.rotate(request, caller.principal()).await.map(Response::new)
     }
 
@@ -164,9 +162,7 @@ impl ClusterService for ClusterApi {
 
     async fn declare_lost(&self, request: Request<DeclareLostRequest>) -> Reply<DeclareLostResponse> {
         let (request, caller) = self.server.called(request)?;
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         audit_node(&caller, &request.node);
         self.request_declare_lost(request, caller.principal()).await.map(Response::new)
     }

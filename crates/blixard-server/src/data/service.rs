@@ -7,11 +7,11 @@ mod export;
 mod files;
 mod moves;
 pub(crate) mod obstacles;
-pub(crate) mod peer;
+mod peer;
 mod repository;
 mod retry;
 mod snapshot;
-pub(crate) mod volume;
+mod volume;
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ use tonic::{Request, Response, Status};
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::service::{Reply, parse_optional};
-use crate::{Caller, Server, status};
+use crate::status::refused;
+use crate::{Caller, Server};
 
 /// How often a stream reports an operation's progress, in milliseconds.
 const PROGRESS_INTERVAL_MS: u64 = 500;
@@ -42,10 +43,6 @@ pub struct DataApi {
     pub(crate) hosts: Arc<dyn ConsoleAccess>,
     /// Runs the tasks that outlive a call.
     pub(crate) tasks: BuildsInFlight,
-}
-
-fn refused(rejection: impl Into<Rejection>) -> Status {
-    status::rejection(&rejection.into())
 }
 
 fn view(state: &ClusterState, caller: &Caller, operation: &Operation) -> v1::Operation {
@@ -132,7 +129,7 @@ impl DataApi {
         vm: &VmId,
         request: OperationRequest,
         is_dry_run: bool,
-    ) -> Result<v1::Restore, Status> {
+    ) -> Reply<v1::Restore> {
         self.refresh_capacity(vm, &request).await;
         let now = self.server.clock.wall();
         let planned = self.server.state.read(|state| {
@@ -147,10 +144,8 @@ impl DataApi {
                     _ => now,
                 },
             };
-            let elsewhere = state
-                .volumes_of(vm)
-                .filter_map(|(_, volume)| volume.stored_on())
-                .find(|node| Some(*node) != operation.node);
+            let mut hosts = state.volumes_of(vm).filter_map(|(_, volume)| volume.stored_on());
+            let elsewhere = hosts.find(|node| Some(*node) != operation.node);
             Ok::<_, Rejection>(v1::Restore {
                 taken_at_ms: taken.0,
                 age_ms: now.since(taken),
@@ -166,11 +161,11 @@ impl DataApi {
             })
         });
         if is_dry_run {
-            return planned.map_err(refused);
+            return planned.map(Response::new).map_err(refused);
         }
         // `apply` decides, so that a repeated request gets the operation that it has begun.
         let operation = Some(self.server.begin(caller, id, vm, request).await?);
-        Ok(v1::Restore { operation, ..planned.unwrap_or_default() })
+        Ok(Response::new(v1::Restore { operation, ..planned.unwrap_or_default() }))
     }
 }
 
@@ -214,9 +209,9 @@ impl OperationService for DataApi {
         let id = OperationId(request.id);
         self.server.linearize().await?;
         self.server.operation(&caller, id)?;
-        self.server
-            .wait(request.wait_ms, |state| state.data.operation(id).is_none_or(|found| found.end.is_some()))
-            .await?;
+        let has_ended =
+            |state: &ClusterState| state.data.operation(id).is_none_or(|found| found.end.is_some());
+        self.server.wait(request.wait_ms, has_ended).await?;
         self.server.operation(&caller, id).map(Response::new)
     }
 

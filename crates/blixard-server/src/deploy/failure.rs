@@ -101,14 +101,9 @@ impl Resolved {
         if let Err(error) = self.builder.logs.write(log, self.log.text()).await {
             tracing::warn!(%error, "cannot keep the log of a failed build");
         }
-        let source = &order.source;
         let build = FailedBuild {
             source: order.location.clone(),
-            commit: source
-                .rev
-                .clone()
-                .or_else(|| source.git.as_ref()?.dirty_rev.clone())
-                .map(|rev| summary(&rev)),
+            commit: order.commit().map(|rev| summary(&rev)),
             by: order.by,
             at: server.clock.wall(),
             builder: server.node,
@@ -116,16 +111,14 @@ impl Resolved {
             reason: summary(&reason),
         };
         let proposer = server.proposer().by(order.by);
-        let proposal = proposer
-            .propose(proposer.fresh_request(), Command::Automation(AutomationCommand::BuildFailed(build)));
+        let proposal = proposer.submit(Command::Automation(AutomationCommand::BuildFailed(build)));
         let Ok(Ok(Outcome::Changed { revision })) = tokio::time::timeout(RECORD_TIMEOUT, proposal).await
         else {
             return tracing::warn!("cannot record a failed build");
         };
         if let Some(build) = server.state.read(|state| failed_build_at(state, revision)) {
-            self.observer
-                .progress(DeployProgress::Failed { build, has_more: matches!(error, DeployError::Build(_)) })
-                .await;
+            let has_more = matches!(error, DeployError::Build(_));
+            self.observer.progress(DeployProgress::Failed { build, has_more }).await;
         }
     }
 }

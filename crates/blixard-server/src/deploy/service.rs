@@ -121,8 +121,7 @@ impl DeployService for DeployApi {
     type UploadStream = ResponseStream<UploadResponse>;
 
     async fn upload(&self, request: Request<Streaming<UploadRequest>>) -> Reply<Self::UploadStream> {
-        let caller = self.server.caller(&request)?;
-        let (parts, by) = self.server.with_principal(request)?;
+        let (parts, caller) = self.server.called(request)?;
         if self.server.builder.is_none() {
             let (name, channel) = self.builders.find(&self.server).await?;
             let failed = move |status: Status| builder_lost(&name, status);
@@ -130,7 +129,7 @@ impl DeployService for DeployApi {
             // marker.
             let parts = parts.filter_map(|part| std::future::ready(part.ok()));
             caller.delegate();
-            let request = on_behalf_of(by, parts);
+            let request = on_behalf_of(caller.principal(), parts);
             let answers = DeployServiceClient::new(channel).upload(request).await.map_err(&failed)?;
             let answers = answers.into_inner().map(move |answer| answer.map_err(&failed));
             return Ok(Response::new(Box::pin(answers)));
@@ -174,9 +173,7 @@ async fn run(
     order: DeployOrder,
     effect: Effect,
 ) -> Result<(), Status> {
-    if matches!(effect, Effect::DryRun | Effect::Plan) {
-        call.caller.audit_only_refusal();
-    }
+    call.caller.audit_unless(matches!(effect, Effect::DryRun | Effect::Plan));
     let failed = |error| crate::deploy::to_status(&error, &call.caller);
     let resolved =
         resolve(&call.server, &builds, &hosts, order, Arc::<Call>::clone(&call)).await.map_err(failed)?;

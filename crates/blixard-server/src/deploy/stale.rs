@@ -36,11 +36,7 @@ pub async fn check_evaluations(server: Server) {
 }
 
 async fn record(server: &Server, stale: StaleEvaluation, is_resolved: bool) -> Result<(), ProposeFailure> {
-    let proposer = server.proposer();
-    proposer
-        .propose(proposer.fresh_request(), Command::StaleEvaluation { stale, is_resolved })
-        .await
-        .map(drop)
+    server.proposer().submit(Command::StaleEvaluation { stale, is_resolved }).await.map(drop)
 }
 
 impl Resolved {

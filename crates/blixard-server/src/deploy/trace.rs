@@ -56,14 +56,8 @@ impl Stage {
             return;
         }
         span.record("deployment.number", number);
-        drop(builds.run_detached(async move {
-            let mut changes = state_store.changes();
-            while !state_store.read(|state| record_result(&span, state, number)) {
-                if changes.changed().await.is_err() {
-                    return;
-                }
-            }
-        }));
+        let ended = async move { state_store.until(|state| record_result(&span, state, number)).await };
+        drop(builds.run_detached(ended));
     }
 }
 

@@ -277,7 +277,7 @@ async fn open_session(
 async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: Hello) {
     let command = Command::OpenSession { node, daemon, boot, facts: Box::new(facts) };
     // The host sends its changed details only once, so retry if the proposal is rejected with `TooManyCalls`.
-    if let Err(failure) = proposer.propose_with_retry(proposer.fresh_request(), command).await {
+    if let Err(failure) = proposer.submit_with_retry(command).await {
         tracing::warn!(%node, %failure, "cannot record the host's changed facts");
     }
 }
@@ -329,7 +329,7 @@ async fn propose_report(
     let HostReport { sequence, vm, epoch, report } = report;
     let (node, daemon) = (hello.node, hello.daemon);
     let command = Command::Report { node, daemon, sequence, vm, epoch, report };
-    match proposer.propose_with_retry(proposer.fresh_request(), command).await {
+    match proposer.submit_with_retry(command).await {
         Ok(_) => Ok(ReportAnswer { sequence, refusal: String::new() }),
         // The state machine's rejection of a VM status report is final, so the host must not resend the report.
         Err(ProposeFailure::Rejected(rejection)) => {

@@ -78,16 +78,16 @@ impl Caller {
         let text = format!("{who} is not allowed to do this: it needs the role {role} in tenant {tenant}");
         let denied = Status::permission_denied(text);
         // A name without a tenant is in the default tenant, which is rarely what a user of another one means.
-        let first_tenant = self.grants().roles.keys().next();
-        match first_tenant.filter(|_| *tenant == TenantName::default() && !self.has_role_in(tenant)) {
-            Some(tenant) => Err(with_hint(
-                denied,
-                &format!(
-                    "for a VM of your tenant, write `{tenant}/NAME`, and set `blixard.vm.tenant = \"{tenant}\"` in its flake"
-                ),
-            )),
-            None => Err(with_hint(denied, ROLE_HINT)),
+        if *tenant == TenantName::default()
+            && !self.has_role_in(tenant)
+            && let Some(tenant) = self.grants().roles.keys().next()
+        {
+            let hint = format!(
+                "for a VM of your tenant, write `{tenant}/NAME`, and set `blixard.vm.tenant = \"{tenant}\"` in its flake"
+            );
+            return Err(with_hint(denied, &hint));
         }
+        Err(with_hint(denied, ROLE_HINT))
     }
 
     /// Names a VM as the object of the call, and fails unless the caller has `role` in its tenant.
@@ -124,9 +124,9 @@ impl Caller {
         }
     }
 
-    /// Audits the call only if it is refused, because it changes nothing.
-    pub fn audit_only_refusal(&self) {
-        if let Some(record) = self.record() {
+    /// A call that changes nothing, such as a dry run, is audited only if it is refused.
+    pub fn audit_unless(&self, changes_nothing: bool) {
+        if changes_nothing && let Some(record) = self.record() {
             record.only_if_refused();
         }
     }
@@ -153,20 +153,14 @@ pub fn is_root_or_declared_admin(extensions: &Extensions) -> bool {
 }
 
 impl Server {
-    /// Splits a request into its message and its principal (the user or node that sent it). A node may act for its own
-    /// users. A server may also act for the callers whose requests it forwards.
-    pub(crate) fn with_principal<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
-        let by = self.caller(&request)?.principal();
-        Ok((request.into_inner(), by))
-    }
-
     /// Splits a request into its message and its caller.
     pub(crate) fn called<T>(&self, request: Request<T>) -> Result<(T, Caller), Status> {
         let caller = self.caller(&request)?;
         Ok((request.into_inner(), caller))
     }
 
-    /// The caller that the gate admitted. Tests and simulations have no gate; their callers are identified here.
+    /// The caller that the gate admitted. Tests and simulations have no gate; their callers are identified here. A node
+    /// may act for its own users. A server may also act for the callers whose requests it forwards.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         if let Some(caller) = request.extensions().get::<Caller>() {
             return Ok(caller.clone());
@@ -188,6 +182,6 @@ impl Server {
         }
         let refused =
             Status::permission_denied(format!("the accounts of a node that is not a server cannot {what}"));
-        Err(blixard_api::hint::with_hint(refused, "run the command on a server"))
+        Err(with_hint(refused, "run the command on a server"))
     }
 }

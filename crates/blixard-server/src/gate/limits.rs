@@ -8,7 +8,7 @@ use blixard_core::access::state::{RateLimit, UserName};
 use blixard_model::NodeId;
 use governor::clock::Clock as _;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tonic::Status;
 
 /// The gRPC metadata key for the time until a rate-limited call may be repeated.
@@ -68,13 +68,9 @@ impl Bucket {
 }
 
 impl Limits {
-    fn buckets(&self) -> MutexGuard<'_, BTreeMap<Account, Bucket>> {
-        self.0.lock()
-    }
-
     /// Counts one call. Fails with `RESOURCE_EXHAUSTED` and a retry time if it exceeds `limit`.
     pub(super) fn charge(&self, account: Account, limit: RateLimit) -> Result<(), Status> {
-        let mut buckets = self.buckets();
+        let mut buckets = self.0.lock();
         if buckets.len() >= ACCOUNTS_MAX && !buckets.contains_key(&account) {
             buckets.retain(|account, _| account.user().is_some());
         }
@@ -96,7 +92,7 @@ impl Limits {
 
     /// Counts one refusal. If it should be audited, returns how many were not audited since the last one.
     pub(super) fn may_audit_refusal(&self, account: Account) -> Option<u64> {
-        self.buckets().get_mut(&account).map_or(Some(0), |bucket| {
+        self.0.lock().get_mut(&account).map_or(Some(0), |bucket| {
             if bucket.refusals.check().is_ok() {
                 return Some(std::mem::take(&mut bucket.skipped));
             }

@@ -7,7 +7,7 @@ use blixard_core::access::methods::Method;
 use blixard_core::access::state::UserName;
 use blixard_core::model::Principal;
 use blixard_model::Sha256Hash;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::token_id;
 use crate::Server;
@@ -58,12 +58,8 @@ impl Record {
         Self { server, by, token, draft: Mutex::new(Some(draft)) }
     }
 
-    fn draft(&self) -> MutexGuard<'_, Option<Draft>> {
-        self.draft.lock()
-    }
-
     fn edit(&self, change: impl FnOnce(&mut Draft)) {
-        if let Some(draft) = self.draft().as_mut() {
+        if let Some(draft) = self.draft.lock().as_mut() {
             change(draft);
         }
     }
@@ -104,12 +100,12 @@ impl Record {
 
     /// Writes no further entry.
     pub(super) fn discard(&self) {
-        self.draft().take();
+        self.draft.lock().take();
     }
 
     /// Writes the final entry. Only the first call has an effect.
     pub(super) fn end(&self, result: AuditResult, error: &str) {
-        let draft = self.draft().take();
+        let draft = self.draft.lock().take();
         if let Some(mut draft) = draft.filter(|draft| draft.audited || matches!(result, AuditResult::Refused))
         {
             let only_stopped_waiting = draft.is_committed && matches!(result, AuditResult::Cancelled);

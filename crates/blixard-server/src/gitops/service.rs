@@ -16,12 +16,12 @@ use blixard_core::model::command::{AutomationCommand, Command, GitopsControl};
 use blixard_core::model::rejection::GitopsRejection;
 use blixard_core::rollout::frozen;
 use blixard_core::time::UnixMillis;
-use blixard_model::{GitopsName, NameError};
+use blixard_model::GitopsName;
 use tonic::{Request, Response, Status};
 
 use crate::rollout;
 use crate::roots::BuildsInFlight;
-use crate::service::Reply;
+use crate::service::{Reply, parse};
 use crate::{Caller, ConsoleAccess, Server, gitops, status};
 
 #[derive(Clone)]
@@ -29,10 +29,6 @@ pub struct GitopsApi {
     pub(crate) server: Server,
     pub(crate) builds: BuildsInFlight,
     pub(crate) hosts: Arc<dyn ConsoleAccess>,
-}
-
-fn parse(name: &str) -> Result<GitopsName, Status> {
-    name.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))
 }
 
 /// A repository's errors may name a VM of any tenant that it deploys to.
@@ -81,7 +77,7 @@ impl GitopsApi {
             let view = view(state, caller, name, tracker, now);
             Some(GitopsRepository { record: record(state, caller, view.deployment, now), ..view })
         });
-        found.ok_or_else(|| status::rejection(&GitopsRejection::Unknown { name: name.clone() }.into()))
+        found.ok_or_else(|| status::refused(GitopsRejection::Unknown { name: name.clone() }))
     }
 
     async fn control(
@@ -90,7 +86,8 @@ impl GitopsApi {
         ControlGitopsRequest { request_id, name }: ControlGitopsRequest,
         control: GitopsControl,
     ) -> Reply<GitopsRepository> {
-        let (server, name) = (&self.server, parse(&name)?);
+        let server = &self.server;
+        let name: GitopsName = parse(&name)?;
         caller.audit_object(format_args!("repository {name}"));
         server.linearize().await?;
         self.read(&name, caller)?;
@@ -112,7 +109,7 @@ impl GitopsService for GitopsApi {
 
     async fn get(&self, request: Request<GetGitopsRequest>) -> Reply<GitopsRepository> {
         let (GetGitopsRequest { name, known_revision, wait_ms }, caller) = self.server.called(request)?;
-        let name = parse(&name)?;
+        let name: GitopsName = parse(&name)?;
         self.server.linearize().await?;
         self.read(&name, &caller)?;
         let has_changed =
@@ -124,16 +121,12 @@ impl GitopsService for GitopsApi {
     async fn sync(&self, request: Request<SyncGitopsRequest>) -> Reply<GitopsRepository> {
         let (SyncGitopsRequest { request_id, name, force, take_over, start_empty }, caller) =
             self.server.called(request)?;
-        let flags = [(force, "--force"), (take_over, "--take-over"), (start_empty, "--start-empty")]
-            .into_iter()
-            .filter(|(is_set, _)| *is_set);
-        caller.describe("gitops sync", &flags.map(|(_, flag)| flag).collect::<Vec<_>>().join(" "));
-        self.control(
-            &caller,
-            ControlGitopsRequest { request_id, name },
-            GitopsControl::Sync { force, take_over, start_empty },
-        )
-        .await
+        let flags = [(force, "--force"), (take_over, "--take-over"), (start_empty, "--start-empty")];
+        let set_flags: Vec<_> =
+            flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+        caller.describe("gitops sync", &set_flags.join(" "));
+        let control = GitopsControl::Sync { force, take_over, start_empty };
+        self.control(&caller, ControlGitopsRequest { request_id, name }, control).await
     }
 
     async fn pause(&self, request: Request<ControlGitopsRequest>) -> Reply<GitopsRepository> {

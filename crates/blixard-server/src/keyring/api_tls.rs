@@ -18,6 +18,6 @@ impl Server {
 
     /// Returns once a rotation has replaced this key of the API.
     pub async fn api_key_replaced(&self, fingerprint: Sha256Hash) {
-        self.await_other_key(Some(fingerprint), |secrets| secrets.key_for(KeyPurpose::Api)).await;
+        self.state.until(|state| state.secrets.key_for(KeyPurpose::Api) != Some(fingerprint)).await;
     }
 }

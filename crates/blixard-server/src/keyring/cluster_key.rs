@@ -70,7 +70,7 @@ impl Server {
     /// Fails unless the cluster can rotate a key now.
     pub(crate) async fn check_key_rotation(&self) -> Result<(), Status> {
         self.linearize().await?;
-        self.state.read(|state| state.check_key_rotation().map_err(|rejection| status::rejection(&rejection)))
+        self.state.read(|state| state.check_key_rotation().map_err(status::refused))
     }
 
     /// Creates and distributes a key for a rotation, and returns its fingerprint. A failed attempt's key is never

@@ -28,12 +28,6 @@ impl Server {
         self.proposer().submit(command).await?;
         Ok(())
     }
-
-    /// Returns once `read` of the local cluster state differs from `known`.
-    pub(crate) async fn await_other_key<T: PartialEq>(&self, known: T, read: impl Fn(&Secrets) -> T) {
-        let mut changes = self.state.changes();
-        while self.state.read(|state| read(&state.secrets)) == known && changes.changed().await.is_ok() {}
-    }
 }
 
 /// A stored secret, with the fingerprint of the key that decrypts it.
@@ -63,7 +57,7 @@ pub async fn follow_cluster_key(server: Server) {
     loop {
         let known = server.state.read(|state| newest(&state.secrets));
         match step(&server).await {
-            Ok(true) => server.await_other_key(known, newest).await,
+            Ok(true) => server.state.until(|state| newest(&state.secrets) != known).await,
             Ok(false) => tokio::time::sleep(FETCH_RETRY_DELAY).await,
             Err(status) => {
                 if logged != status.message() {

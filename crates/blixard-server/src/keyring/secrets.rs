@@ -105,10 +105,8 @@ impl Server {
         for secret in repository.secrets(tenant).collect::<Vec<_>>() {
             let stored = self.state.read(|state| Encrypted::of(&state.secrets, &secret));
             values.push(
-                self.decrypt(
-                    &stored.ok_or_else(|| status::rejection(&DataRejection::NoSecret { secret }.into()))?,
-                )
-                .await?,
+                self.decrypt(&stored.ok_or_else(|| status::refused(DataRejection::NoSecret { secret }))?)
+                    .await?,
             );
         }
         let mut values = values.into_iter();

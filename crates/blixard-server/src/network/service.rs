@@ -81,7 +81,7 @@ impl NetworkApi {
 #[tonic::async_trait]
 impl NetworkService for NetworkApi {
     async fn enable(&self, request: Request<EnableNetworkRequest>) -> Reply<EnableNetworkResponse> {
-        let (request, by) = self.server.with_principal(request)?;
+        let (request, caller) = self.server.called(request)?;
         let id = self.server.request_id(&request.request_id)?;
         let requested = address_range(&request.range)?;
         self.server.linearize().await?;
@@ -89,7 +89,8 @@ impl NetworkService for NetworkApi {
         let range = requested.or(current).unwrap_or(AddressRange::DEFAULT);
         let inspections = self.inspect_hosts(false).await;
         check_overlap(range, &inspections)?;
-        let outcome = self.server.ask_for(id, by, Command::Network(NetworkCommand::Enable { range })).await?;
+        let command = Command::Network(NetworkCommand::Enable { range });
+        let outcome = self.server.ask_for(id, caller.principal(), command).await?;
         let unchecked = inspections.into_iter().filter(|inspection| inspection.result.is_err());
         Ok(Response::new(EnableNetworkResponse {
             range: range.to_string(),
@@ -152,8 +153,7 @@ pub(crate) async fn announce_tunnel(
         return Err(Status::invalid_argument(format!("key: expected {KEY_LENGTH} bytes, got {}", key.len())));
     }
     let command = Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: port_number(port)? });
-    let proposer = server.proposer();
-    proposer.propose_with_retry(proposer.fresh_request(), command).await?;
+    server.proposer().submit_with_retry(command).await?;
     Ok(())
 }
 
@@ -236,16 +236,16 @@ async fn record(server: &Server, node: NodeId, report: NodeReport) -> Result<(),
     if is_known {
         return Ok(());
     }
-    let (proposer, command) = (server.proposer(), Command::Network(NetworkCommand::Report { node, report }));
-    proposer.propose_with_retry(proposer.fresh_request(), command).await?;
+    server.proposer().submit_with_retry(Command::Network(NetworkCommand::Report { node, report })).await?;
     Ok(())
 }
 
 /// Keeps the addresses of a server without the host role up to date while any VM has an address. Never returns.
 pub async fn report_addresses(server: Server, read: fn() -> Result<BTreeSet<IpAddr>, HostNetworkError>) {
     loop {
-        let range =
-            server.state.read(|state| state.network.range.filter(|_| !state.network.addresses.is_empty()));
+        let range = server
+            .state
+            .read(|state| if state.network.addresses.is_empty() { None } else { state.network.range });
         if let Some(range) = range
             && let Ok(addresses) = read()
             && let Err(status) =

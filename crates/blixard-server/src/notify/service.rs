@@ -11,13 +11,13 @@ use blixard_api::v1::{
 use blixard_core::notify::message::render_test;
 use blixard_core::notify::state::Receiver;
 use blixard_core::ports::webhook::Webhook;
-use blixard_model::{NameError, ReceiverName};
+use blixard_model::ReceiverName;
 use futures_util::future::OptionFuture;
 use tonic::{Request, Response, Status};
 
 use super::leader::{cluster_id, send};
 use crate::Server;
-use crate::service::{Bounded, Reply};
+use crate::service::{Bounded, Reply, parse};
 
 pub type NotificationService = Bounded<NotificationServiceServer<NotificationApi>>;
 
@@ -53,8 +53,7 @@ impl api::NotificationService for NotificationApi {
     async fn test(&self, request: Request<TestReceiverRequest>) -> Reply<TestReceiverResponse> {
         let (server, webhook) = (&self.server, self.webhook.as_ref());
         let (TestReceiverRequest { name }, caller) = server.called(request)?;
-        let name: ReceiverName =
-            name.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))?;
+        let name: ReceiverName = parse(&name)?;
         caller.audit_object(format_args!("receiver {name}"));
         server.linearize().await?;
         let policy =

@@ -49,9 +49,7 @@ fn unfinished(state: &ClusterState, moves: &[Move]) -> u64 {
 impl PlacementService for PlacementApi {
     async fn rebalance(&self, request: Request<RebalanceRequest>) -> Reply<RebalanceResponse> {
         let (request, caller) = self.server.called(request)?;
-        if request.dry_run && !request.stop {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run && !request.stop);
         caller.audit_object("cluster");
         self.server.linearize().await?;
         if request.stop {

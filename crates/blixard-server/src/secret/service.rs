@@ -1,6 +1,6 @@
 //! `SecretService`: sets, lists and deletes secrets, rotates their key, and shows the SSH host keys of VMs.
 
-pub(crate) mod peer;
+mod peer;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,8 +151,8 @@ impl SecretService for SecretApi {
         let server = &self.server;
         require_root_or_admin(request.extensions(), "the cluster key", "rotate-key")?;
         let (request, caller) = server.called(request)?;
+        caller.audit_unless(request.status_only);
         if request.status_only {
-            caller.audit_only_refusal();
             server.linearize().await?;
         } else {
             caller.audit_object("cluster key");

@@ -11,7 +11,7 @@ use blixard_core::fencing::assignment::{AffectedHosts, AssignmentSet, Index};
 use blixard_core::model::ClusterState;
 use blixard_core::model::command::Command;
 use blixard_model::{NodeId, Revision};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// The cached VM assignments of each host, and the subscribers to their changes.
@@ -29,7 +29,7 @@ struct Known {
 impl Assigned {
     /// Returns the set of VMs that are assigned to a host. An unchanged set is returned as the same `Arc`.
     pub(super) fn of(&self, state: &ClusterState, host: NodeId) -> Arc<AssignmentSet> {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         let revision = state.applied.revision();
         let before = known.sets.get(&host);
         if let Some((_, set)) = before.filter(|(of, _)| *of == revision) {
@@ -44,13 +44,13 @@ impl Assigned {
 
     /// Subscribes to changes that may affect a host's VM assignments.
     pub(super) fn listen(&self, host: NodeId) -> watch::Receiver<Revision> {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         known.listeners.entry(host).or_insert_with(|| watch::Sender::new(Revision(0))).subscribe()
     }
 
     /// Updates the index of the hosts' VM assignments after `command` was applied.
     pub(super) fn follow(&self, state: &ClusterState, command: &Command) {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         let touched = match command {
             // This command emits no events that would show which hosts it affects, so treat all hosts as affected.
             Command::ForgetGenerations { .. } => {
@@ -64,13 +64,9 @@ impl Assigned {
 
     /// Rebuilds the index of the hosts' VM assignments after the cluster state was replaced.
     pub(super) fn rebuild(&self, state: &ClusterState) {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         (known.index, known.sets) = (Index::of(state), BTreeMap::new());
         known.notify(state.applied.revision(), &AffectedHosts::All);
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock()
     }
 }
 

@@ -35,7 +35,7 @@ impl TaskService for TaskApi {
         caller.require_on(&vm, TenantRole::Operator)?;
         // Checked here too, so that large arguments never reach the log.
         if let Some(problem) = arguments_problem(&request.arguments).map(str::to_owned) {
-            return Err(status::rejection(&TaskRejection::InvalidArguments { vm, problem }.into()));
+            return Err(status::refused(TaskRejection::InvalidArguments { vm, problem }));
         }
         let command = TaskCommand::Run { vm: vm.clone(), arguments: request.arguments };
         let outcome = self.propose(&request.request_id, &caller, command).await?;
@@ -109,7 +109,7 @@ impl TaskApi {
                 return Ok(Response::new(Views::new(state, caller, self.server.clock.wall()).run(id, run)));
             }
             if !state.is_task(vm) {
-                return Err(status::rejection(&TaskRejection::NotATask { vm: id.clone() }.into()));
+                return Err(status::refused(TaskRejection::NotATask { vm: id.clone() }));
             }
             let problem = if vm.task.runs.is_empty() { "has no recorded run" } else { "has no such run" };
             let hint = format!("run `blixard task list {id}` to see its recent runs");

@@ -1,7 +1,7 @@
 //! `VmService`: list, start, stop, restart, delete, consoles.
 
 mod follow;
-pub(crate) mod guest;
+mod guest;
 mod history;
 mod kept_files;
 #[cfg(test)]
@@ -41,7 +41,7 @@ const LINES_QUEUED: usize = 64;
 #[derive(Clone)]
 pub struct VmApi {
     pub(crate) server: Server,
-    pub(crate) consoles: Arc<dyn ConsoleAccess>,
+    pub(crate) hosts: Arc<dyn ConsoleAccess>,
 }
 
 impl VmApi {
@@ -56,7 +56,7 @@ impl VmApi {
             self.server.state.read(|state| (state.name_of(host), state.instance_name(&vm)));
         let (node, request) = (name.clone(), LogsRequest { vm: instance.to_string(), ..request });
         let failed = move |status: Status| no_console(&vm, &name, status);
-        let mut console = self.consoles.of(host).await.map_err(&failed)?;
+        let mut console = self.hosts.of(host).await.map_err(&failed)?;
         let lines = console.lines(request).await.map_err(&failed)?.into_inner();
         Ok(Box::pin(
             lines.map(move |line| line.map(|line| LogLine { node: node.clone(), ..line }).map_err(&failed)),
@@ -76,7 +76,7 @@ impl VmApi {
             ))
         })?;
         Ok(Vm {
-            reason: self.server.with_console(self.consoles.as_ref(), id.tenant(), view.reason).await,
+            reason: self.server.with_console(self.hosts.as_ref(), id.tenant(), view.reason).await,
             ..view
         })
     }
@@ -317,7 +317,7 @@ mod tests {
     #[tokio::test]
     async fn unreachable_console_error_names_host() {
         let bench = Bench::elected(None);
-        let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
+        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
         let asked = api.console_on(NodeId(HOST), "db".parse().unwrap(), LogsRequest::default());
         let Err(status) = asked.await else { panic!("got a console from an unreachable host") };
         let (text, hint) = (status.message(), hint_of(&status).unwrap());
@@ -330,7 +330,7 @@ mod tests {
     async fn follow_reports_move_to_new_host() {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
-        let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
+        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
         // The journal's last line arrives late, and the stream then stays open.
         let (journal, texts) = tokio::sync::mpsc::channel(1);
         let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(texts));
@@ -352,7 +352,7 @@ mod tests {
     async fn follow_waits_for_failover_with_timeout() {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
-        let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
+        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
         let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let follow = |host: u64| {
             let mut lost = Status::unavailable("the console is lost");
@@ -415,7 +415,7 @@ mod tests {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
         let back = Restarted(Endpoint::from_shared(address).unwrap().connect_lazy());
-        let api = VmApi { server: bench.server.clone(), consoles: Arc::new(back) };
+        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(back) };
         let mut lost = Status::unavailable("the console is lost");
         lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
@@ -429,7 +429,7 @@ mod tests {
     #[tokio::test]
     async fn follow_ends_when_vm_is_deleted() {
         let bench = Bench::elected(None);
-        let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
+        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::pending());
         let request = LogsRequest { follow: true, ..LogsRequest::default() };
         let gone: VmId = "gone".parse().unwrap();

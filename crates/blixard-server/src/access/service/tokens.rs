@@ -6,12 +6,13 @@ use blixard_core::access::state::{ApiToken, UserName};
 use blixard_core::model::command::{AccessCommand, Command};
 use blixard_core::model::{ClusterState, KeyPurpose, Principal, Role};
 use blixard_model::{NodeAddress, NodeId, Sha256Hash};
-use blixard_pki::{AccessToken, TokenSecret};
+use blixard_pki::AccessToken;
 use tonic::Status;
 
 use super::AccessApi;
 use crate::Caller;
 use crate::gate::token_id;
+use crate::service::parse;
 
 /// Maximum number of addresses in a token.
 const ADDRESSES_MAX: usize = 16;
@@ -26,7 +27,7 @@ impl AccessApi {
     ) -> Result<CreateApiTokenResponse, Status> {
         let server = &self.server;
         let CreateApiTokenRequest { user, ttl_ms, note, addresses } = request;
-        let user = user.parse::<UserName>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let user: UserName = parse(&user)?;
         caller.audit_object(format_args!("user {user}"));
         self.server.require_trusted_node(caller, "create an API token")?;
         if note.len() > NOTE_PROPOSED_MAX {
@@ -34,8 +35,7 @@ impl AccessApi {
         }
         server.linearize().await?;
         let addresses = self.addresses(&addresses)?;
-        let secret = [server.entropy.id(), server.entropy.id()].concat().try_into().map(TokenSecret);
-        let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
+        let secret = server.token_secret()?;
         let (tls, key) = server.api_tls().await?;
         let token = AccessToken { secret, pin: tls.pin(), addresses };
         let hash = token.hash();
@@ -60,9 +60,7 @@ impl AccessApi {
             return Err(Status::invalid_argument(format!("a token holds at most {ADDRESSES_MAX} addresses")));
         }
         if !requested.is_empty() {
-            let parsed: Result<_, _> =
-                requested.iter().map(|address| address.parse::<NodeAddress>()).collect();
-            return parsed.map_err(|error| Status::invalid_argument(error.to_string()));
+            return requested.iter().map(|address| parse(address)).collect();
         }
         let Some(listen) = &self.listen else {
             return Err(with_hint(
@@ -95,16 +93,12 @@ impl AccessApi {
         let server = &self.server;
         let RenewApiTokenRequest { request_id, id, ttl_ms } = request;
         let request_id = server.request_id(&request_id)?;
-        let id = Some(id).filter(|id| !id.is_empty()).or_else(|| caller.token().map(token_id)).ok_or_else(
-            || {
-                let status =
-                    Status::invalid_argument("this call was not made with an API token, so it must name one");
-                with_hint(
-                    status,
-                    "run `blixard token list` to see the IDs, and then `blixard token renew ID`",
-                )
-            },
-        )?;
+        let id = if id.is_empty() { caller.token().map(token_id) } else { Some(id) };
+        let id = id.ok_or_else(|| {
+            let status =
+                Status::invalid_argument("this call was not made with an API token, so it must name one");
+            with_hint(status, "run `blixard token list` to see the IDs, and then `blixard token renew ID`")
+        })?;
         server.linearize().await?;
         let (hash, shown) = self.find(&id, caller)?;
         caller.describe("token renew", &format!("ID {}", shown.id));

@@ -18,7 +18,7 @@ use blixard_core::model::{ClusterState, Departure, Node, Presence, Principal, Ro
 use blixard_core::time::UnixMillis;
 use blixard_core::vm::state::pending::restore_hint;
 use blixard_model::{NodeAddress, NodeId, Sha256Hash};
-use blixard_pki::{JoinToken, KeyPin, TokenSecret};
+use blixard_pki::{JoinToken, KeyPin};
 use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
 
@@ -60,16 +60,14 @@ impl ClusterApi {
         let wanted = roles_from(&request.roles)?;
         let every: Roles = [Role::Server, Role::Host, Role::Builder].into();
         let allowed = if wanted.is_empty() { every } else { wanted };
-        let no_authority = || status::rejection(&MembershipRejection::NoAuthority.into());
+        let no_authority = || status::refused(MembershipRejection::NoAuthority);
         self.server.linearize().await?;
         self.authorize_token(&allowed, by)?;
         let name = (!request.node.is_empty()).then(|| new_node_name(&request.node)).transpose()?;
         let (authority, addresses) =
             self.server.state.read(|state| (state.registry.authority, addresses(state, self.server.node)));
         let fingerprint = authority.ok_or_else(no_authority)?;
-        let halves = [self.server.entropy.id(), self.server.entropy.id()].concat();
-        let secret = halves.try_into().map(TokenSecret);
-        let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
+        let secret = self.server.token_secret()?;
         let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
         let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms, name };
         self.server.ask_for(id, by, Command::Membership(create)).await?;

@@ -44,7 +44,7 @@ impl JoinService for JoinApi {
         self.server.linearize().await?;
         let known = self.server.state.read(|state| state.registry.tokens.contains_key(&admit.token));
         if !known {
-            return Err(status::rejection(&MembershipRejection::UnknownToken.into()));
+            return Err(status::refused(MembershipRejection::UnknownToken));
         }
         let authority = self.server.keyring.authority().ok_or_else(no_key)?;
         if let Some(rejoin) = &request.rejoin {
@@ -121,7 +121,7 @@ fn check_rejoin(
             "create the token on the recovered server of the machine's own cluster",
         ));
     }
-    state.admission(admit, now).map(drop).map_err(|rejection| status::rejection(&rejection))
+    state.admission(admit, now).map(drop).map_err(status::refused)
 }
 
 fn volumes_on(state: &ClusterState, node: NodeId) -> Vec<String> {

@@ -47,7 +47,7 @@ pub(crate) fn require_root_or_admin(
 /// Fails unless there is a CA, and every node that has connected can follow a rotation.
 fn check_nodes(state: &ClusterState) -> Result<(), Status> {
     if state.registry.authority.is_none() {
-        return Err(status::rejection(&MembershipRejection::NoAuthority.into()));
+        return Err(status::refused(MembershipRejection::NoAuthority));
     }
     state.require_everywhere(Feature::Changes).map_err(|error| status::upgrade(&error))
 }

@@ -55,7 +55,7 @@ async fn begin(
     let (repository, series, identity) = server.state.read(|state| {
         (state.usable_repository(vm.tenant(), name).cloned(), state.backup_series(vm), state.identity)
     });
-    let repository = repository.map_err(|rejection| status::rejection(&rejection.into()))?;
+    let repository = repository.map_err(status::refused)?;
     let (open, mut client) = (
         encode_repository(server.open_repository(vm.tenant(), repository).await?)?,
         hosts.data_of(node).await?,

@@ -15,24 +15,22 @@ use blixard_core::ports::copies::BackupQuery;
 use blixard_model::VmId;
 use tonic::{Request, Response, Status};
 
-use super::repository::repository_of;
+use super::repository::{no_host, repository_of};
 use super::{DataApi, refused};
 use crate::data::leader::upkeep::UpkeepJob;
 use crate::service::{Reply, parse_optional};
 
 fn details_of(backup: v1::VolumeBackup) -> v1::BackupDetails {
-    let v1::VolumeBackup { vm, cluster, of_this_cluster, data, pinned, last_copy, verified_at_ms, .. } =
-        backup.clone();
     v1::BackupDetails {
-        backup: Some(backup),
-        vm,
-        cluster,
-        of_this_cluster,
-        data,
-        pinned,
-        last_copy,
-        verified_at_ms,
+        vm: backup.vm.clone(),
+        cluster: backup.cluster.clone(),
+        of_this_cluster: backup.of_this_cluster,
+        data: backup.data.clone(),
+        pinned: backup.pinned,
+        last_copy: backup.last_copy,
+        verified_at_ms: backup.verified_at_ms,
         new_id: String::new(),
+        backup: Some(backup),
     }
 }
 
@@ -47,9 +45,7 @@ impl DataApi {
         let (request, caller) = self.server.called(request)?;
         let source = request.source.unwrap_or_default();
         let vm = vm_id(&source.vm)?;
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         caller.require_on(&vm, role)?;
         if !StoredBackup::is_id(&request.id) {
             return Err(Status::invalid_argument("a backup's ID has 8 to 64 hexadecimal digits"));
@@ -68,21 +64,15 @@ impl DataApi {
     }
 
     /// The first request that may begin now. If there is none, the first one, whose rejection explains why.
-    pub(super) fn choose(
+    pub(super) fn choose_request(
         &self,
         vm: &VmId,
         requests: impl Iterator<Item = OperationRequest>,
     ) -> Result<OperationRequest, Status> {
-        let chosen = self
-            .server
-            .state
-            .read(|state| requests.min_by_key(|request| state.plan_operation(vm, request).is_err()));
-        chosen.ok_or_else(|| {
-            with_hint(
-                Status::unavailable(format!("no host is available for VM {vm}")),
-                "run `blixard node list`",
-            )
-        })
+        let state = &self.server.state;
+        let chosen =
+            state.read(|state| requests.min_by_key(|request| state.plan_operation(vm, request).is_err()));
+        chosen.ok_or_else(|| no_host(vm))
     }
 }
 
@@ -101,10 +91,8 @@ impl VolumeBackupService for DataApi {
                 }
                 Some(status)
             };
-            BackupStatusResponse {
-                vms: vms.filter_map(redacted_view).collect(),
-                cluster: backup_status_view(state, None, now).filter(|_| caller.grants().admin),
-            }
+            let cluster = if caller.grants().admin { backup_status_view(state, None, now) } else { None };
+            BackupStatusResponse { vms: vms.filter_map(redacted_view).collect(), cluster }
         })))
     }
 
@@ -140,24 +128,18 @@ impl VolumeBackupService for DataApi {
     }
 
     async fn pin(&self, request: Request<v1::ChangeBackupRequest>) -> Reply<v1::BackupDetails> {
-        self.change(request, ("backup pin", TenantRole::Operator), |backup| {
-            (!backup.is_pinned).then(|| BackupQuery::Pin(backup.id.clone()))
-        })
-        .await
+        let pin = |backup: &ListedBackup| (!backup.is_pinned).then(|| BackupQuery::Pin(backup.id.clone()));
+        self.change(request, ("backup pin", TenantRole::Operator), pin).await
     }
 
     async fn unpin(&self, request: Request<v1::ChangeBackupRequest>) -> Reply<v1::BackupDetails> {
-        self.change(request, ("backup unpin", TenantRole::Deployer), |backup| {
-            backup.is_pinned.then(|| BackupQuery::Unpin(backup.id.clone()))
-        })
-        .await
+        let unpin = |backup: &ListedBackup| backup.is_pinned.then(|| BackupQuery::Unpin(backup.id.clone()));
+        self.change(request, ("backup unpin", TenantRole::Deployer), unpin).await
     }
 
     async fn delete(&self, request: Request<v1::ChangeBackupRequest>) -> Reply<v1::BackupDetails> {
-        self.change(request, ("backup delete", TenantRole::Deployer), |backup| {
-            Some(BackupQuery::Delete(backup.id.clone()))
-        })
-        .await
+        let delete = |backup: &ListedBackup| Some(BackupQuery::Delete(backup.id.clone()));
+        self.change(request, ("backup delete", TenantRole::Deployer), delete).await
     }
 
     async fn check(&self, request: Request<BackupSource>) -> Reply<v1::RepositoryCheck> {
@@ -165,21 +147,13 @@ impl VolumeBackupService for DataApi {
         let vm = vm_id(&source.vm)?;
         caller.require_on(&vm, TenantRole::Operator)?;
         let reader = self.reader(&source, &vm).await?;
+        let now = self.server.clock.wall();
         let job = self.server.state.read(|state| {
-            let repository = state.usable_repository(vm.tenant(), &reader.name);
-            Ok::<_, Status>(UpkeepJob::check(
-                state,
-                vm.tenant(),
-                repository.map_err(refused)?,
-                reader.node,
-                self.server.clock.wall(),
-            ))
+            let repository = state.usable_repository(vm.tenant(), &reader.name).map_err(refused)?;
+            Ok::<_, Status>(UpkeepJob::check(state, vm.tenant(), repository, reader.node, now))
         })?;
-        let error = job
-            .run(&self.server, &*self.hosts)
-            .await
-            .map_err(|error| reader.failed(&error))?
-            .unwrap_or_default();
+        let checked = job.run(&self.server, &*self.hosts).await;
+        let error = checked.map_err(|error| reader.failed(&error))?.unwrap_or_default();
         let BackupQuery::Check { part, parts } = job.query else {
             return Err(Status::internal("the job is no check"));
         };
@@ -195,7 +169,7 @@ impl VolumeBackupService for DataApi {
         let all = reader.list().await?;
         let found = reader.find(&all, &request.id)?;
         let downloads = reader.downloads(found).await?;
-        let verify = self.choose(&vm, downloads.into_iter().map(OperationRequest::Verify))?;
+        let verify = self.choose_request(&vm, downloads.into_iter().map(OperationRequest::Verify))?;
         self.begin(&caller, &request.request_id, &vm, verify).await.map(Response::new)
     }
 
@@ -204,9 +178,7 @@ impl VolumeBackupService for DataApi {
         let source = request.source.unwrap_or_default();
         let from = vm_id(&source.vm)?;
         let vm = parse_optional(&request.to_vm)?.unwrap_or_else(|| from.clone());
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         let id = if StoredBackup::is_id(&request.id) { &request.id } else { "the newest backup" };
         caller.describe("backup restore", &format!("{id} of {from}"));
         caller.require_on(&vm, TenantRole::Deployer)?;
@@ -225,12 +197,10 @@ impl VolumeBackupService for DataApi {
         let found = reader.find(&all, &request.id)?;
         let secrets = super::backup_secrets::check(&self.server, &mut reader, &vm, found).await?;
         let downloads = reader.downloads(found).await?;
-        let restore = self.choose(&vm, downloads.into_iter().map(OperationRequest::RestoreBackup))?;
+        let restore = self.choose_request(&vm, downloads.into_iter().map(OperationRequest::RestoreBackup))?;
         if !request.dry_run {
             secrets.create(&self.server, &caller).await?;
         }
-        self.begin_restore(&caller, &request.request_id, &vm, restore, request.dry_run)
-            .await
-            .map(Response::new)
+        self.begin_restore(&caller, &request.request_id, &vm, restore, request.dry_run).await
     }
 }

@@ -13,7 +13,7 @@ use blixard_model::{OperationId, SECRET_MAX_BYTES, SecretId, VmId};
 use tonic::Status;
 
 use super::repository::Reader;
-use crate::status::{self, internal};
+use crate::status::{internal, refused};
 use crate::{Caller, Server};
 
 /// The values by the secrets' names. Generated values are text.
@@ -47,13 +47,10 @@ pub(super) async fn check(
     vm: &VmId,
     backup: &ListedBackup,
 ) -> Result<Missing, Status> {
-    let refused = |refusal: SecretRejection| status::rejection(&refusal.into());
     let values = if backup.has_secrets { read(reader, backup).await? } else { Values::new() };
     let names: Vec<_> = values.keys().map(String::as_str).collect();
-    server
-        .state
-        .read(|state| generated_secrets::check_restore(state, vm, backup, &names))
-        .map_err(refused)?;
+    let checked = server.state.read(|state| generated_secrets::check_restore(state, vm, backup, &names));
+    checked.map_err(refused)?;
     let mut missing = Vec::new();
     for (name, stored) in values {
         let id = SecretId::new(vm.tenant().clone(), &name).map_err(|_| damaged())?;
@@ -99,9 +96,11 @@ impl Missing {
             // It stays a generated value, so that the next backups have it too.
             let generated = Generated::AfterData;
             let create = ValueCommand::Create { id, ciphertext, key: key.fingerprint(), generated };
-            let proposer = server.proposer().by(caller.principal());
-            let proposed = proposer.submit(Command::Secret(SecretCommand::Change(create))).await;
-            proposed.map_err(|failure| status::propose(&failure))?;
+            server
+                .proposer()
+                .by(caller.principal())
+                .submit(Command::Secret(SecretCommand::Change(create)))
+                .await?;
         }
         Ok(())
     }

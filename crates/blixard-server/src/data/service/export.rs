@@ -41,7 +41,7 @@ fn check(operation: &v1::Operation) -> Result<(), Status> {
 }
 
 impl DataApi {
-    pub(crate) async fn export(
+    pub(super) async fn export_volume(
         &self,
         request: Request<ExportVolumeRequest>,
     ) -> Result<ResponseStream<ExportVolumeResponse>, Status> {
@@ -52,9 +52,8 @@ impl DataApi {
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         let VolumeId { vm, name: volume } = id;
         let operation = if request.operation == 0 {
-            OperationId(
-                self.begin(&caller, &[], &vm, OperationRequest::Export { volume, snapshot }).await?.id,
-            )
+            let export = OperationRequest::Export { volume, snapshot };
+            OperationId(self.begin(&caller, &[], &vm, export).await?.id)
         } else {
             self.open_export(&vm, OperationId(request.operation)).await?
         };
@@ -81,7 +80,7 @@ impl DataApi {
     }
 
     async fn open_export(&self, vm: &VmId, id: OperationId) -> Result<OperationId, Status> {
-        self.server.linearize_unless(false).await?;
+        self.server.linearize().await?;
         let is_open = self.server.state.read(|state| {
             state.data.operation(id).is_some_and(|found| {
                 found.vm == *vm
@@ -116,10 +115,8 @@ impl DataApi {
                 break;
             }
         }
-        let node = server
-            .state
-            .read(|state| state.data.operation(id)?.node)
-            .ok_or_else(|| Status::internal("the export has no host"))?;
+        let node = server.state.read(|state| state.data.operation(id)?.node);
+        let node = node.ok_or_else(|| Status::internal("the export has no host"))?;
         let mut retries = 0..HOST_RETRIES;
         let relayed = loop {
             match self.relay_image(node, &mut read, parts).await {

@@ -38,16 +38,12 @@ impl DataApi {
         self.server.state.read(|state| {
             let snapshot = state.known_snapshot(vm, name).map_err(refused)?;
             state.data_host(vm, snapshot.node).map_err(refused)?;
-            let (source, end) = (
-                FilesSource::Snapshot(vm.clone(), snapshot.key(name)),
-                End { taken_at_ms: snapshot.taken.0, ..End::default() },
-            );
             Ok(Found {
-                source,
+                source: FilesSource::Snapshot(vm.clone(), snapshot.key(name)),
                 volumes: snapshot.volumes.clone(),
                 node: snapshot.node,
                 repository: None,
-                end,
+                end: End { taken_at_ms: snapshot.taken.0, ..End::default() },
             })
         })
     }
@@ -83,9 +79,8 @@ fn above(
             &hint,
         ));
     }
-    Ok(Box::pin(stream::iter(
-        entries.into_iter().chain([Part::End(end)]).map(|part| Ok(FilesPart { part: Some(part) })),
-    )))
+    let parts = entries.into_iter().chain([Part::End(end)]);
+    Ok(Box::pin(stream::iter(parts.map(|part| Ok(FilesPart { part: Some(part) })))))
 }
 
 #[tonic::async_trait]
@@ -111,10 +106,8 @@ impl VolumeFileService for DataApi {
             Some(name) => self.find_snapshot(&vm, &name).await?,
             None => self.find_backup(&vm, &source, &request.backup).await?,
         };
-        let (located, host) = self
-            .server
-            .state
-            .read(|state| (state.locate_file(&vm, &volumes, &request.path), state.name_of(node)));
+        let located = self.server.state.read(|state| state.locate_file(&vm, &volumes, &request.path));
+        let host = self.server.state.read(|state| state.name_of(node));
         let (volume, path) = match located {
             Ok(found) => found,
             Err(mounts) => return above(&request, &mounts, end).map(Response::new),
@@ -123,19 +116,12 @@ impl VolumeFileService for DataApi {
         let query =
             encode_json("query", &FilesQuery { source, volume, is_share, path, extracts: request.extract })?;
         let failed = move |error: Status| {
-            if status::is_remote(&error) {
-                error
-            } else {
-                Status::unavailable(format!("cannot reach {host}: {}", status::first_line(&error)))
-            }
+            status::or_unreachable(error, |cause| {
+                Status::unavailable(format!("cannot reach {host}: {cause}"))
+            })
         };
-        let parts = self
-            .hosts
-            .files_of(node)
-            .await?
-            .read(HostFilesRequest { query, repository })
-            .await
-            .map_err(&failed)?;
+        let mut client = self.hosts.files_of(node).await?;
+        let parts = client.read(HostFilesRequest { query, repository }).await.map_err(&failed)?;
         Ok(Response::new(Box::pin(parts.into_inner().map(move |part| match part.map_err(&failed)?.part {
             Some(Part::End(_)) => Ok(FilesPart { part: Some(Part::End(end.clone())) }),
             part => Ok(FilesPart { part }),

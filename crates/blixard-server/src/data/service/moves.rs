@@ -49,9 +49,7 @@ impl Server {
         request: MoveVmRequest,
     ) -> Result<MoveVmResponse, Status> {
         let vm = vm_id(&request.vm)?;
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         caller.describe(LEAVE_SHARES_ACTION, "");
         caller.require_on(&vm, TenantRole::Deployer)?;
         self.linearize().await?;
@@ -83,9 +81,7 @@ impl Server {
         kind: fn(MoveRequest) -> OperationRequest,
     ) -> Result<MoveVmResponse, Status> {
         let (vm, live) = (vm_id(&request.vm)?, request.live);
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         caller.describe("vm move", &request.node);
         caller.require_on(&vm, TenantRole::Operator)?;
         self.linearize().await?;
@@ -124,9 +120,7 @@ impl Server {
         caller: &Caller,
         request: MoveVolumesRequest,
     ) -> Result<MoveVolumesResponse, Status> {
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         self.linearize().await?;
         let node = self.state.read(|state| find_node(state, &request.node))?;
         caller.audit_object(self.state.read(|state| state.name_of(node)));

@@ -8,20 +8,15 @@ use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_model::{DaemonId, Feature, OperationId};
 use tonic::{Request, Response, Status};
 
-use super::refused;
+use super::{DataApi, refused};
+use crate::ProposeFailure;
 use crate::service::Reply;
-use crate::{ProposeFailure, Server};
 
 /// Maximum size of a report in bytes, so that a host cannot fill the log.
 const REPORT_MAX: usize = 16 << 10;
 
-#[derive(Clone)]
-pub struct OperationPeerApi {
-    pub(crate) server: Server,
-}
-
 #[tonic::async_trait]
-impl OperationPeerService for OperationPeerApi {
+impl OperationPeerService for DataApi {
     async fn report(&self, request: Request<OperationReport>) -> Reply<OperationReportResponse> {
         // `apply` checks the session, so a stale view of the caller's certificate does no harm.
         let node = self.server.calling_member(request.extensions())?;
@@ -41,12 +36,8 @@ impl OperationPeerService for OperationPeerApi {
         {
             return Ok(Response::new(OperationReportResponse { applied: false }));
         }
-        let applied = match self
-            .server
-            .proposer()
-            .submit(Command::Data(DataCommand::Report { node, daemon, report }))
-            .await
-        {
+        let command = Command::Data(DataCommand::Report { node, daemon, report });
+        let applied = match self.server.proposer().submit(command).await {
             Ok(_) => true,
             Err(ProposeFailure::Rejected(Rejection::Data(DataRejection::Outdated))) => false,
             Err(failure) => return Err(failure.into()),

@@ -30,9 +30,8 @@ impl SnapshotService for DataApi {
         let (vm, name) = (vm_id(&request.vm)?, parse_optional(&request.name)?);
         caller.describe("snapshot create", &request.name);
         caller.require_on(&vm, TenantRole::Operator)?;
-        self.begin(&caller, &request.request_id, &vm, OperationRequest::Snapshot { name })
-            .await
-            .map(Response::new)
+        let snapshot = OperationRequest::Snapshot { name };
+        self.begin(&caller, &request.request_id, &vm, snapshot).await.map(Response::new)
     }
 
     async fn list(&self, request: Request<ListSnapshotsRequest>) -> Reply<ListSnapshotsResponse> {
@@ -78,9 +77,7 @@ impl SnapshotService for DataApi {
         let (request, caller) = self.server.called(request)?;
         let (server, vm) = (&self.server, vm_id(&request.vm)?);
         let source = request.source.unwrap_or(Source::Snapshot(String::new()));
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         match &source {
             Source::Snapshot(name) => caller.describe("snapshot restore", snapshot_name(name)?.as_str()),
             Source::Rollback(_) => caller.describe("vm rollback", "with data"),
@@ -103,10 +100,8 @@ impl SnapshotService for DataApi {
             return Err(with_hint(replaced, "nothing was changed; review the restore again"));
         }
         let usable = server.state.read(|state| generated_secrets::check_snapshot(state, &vm, &name));
-        usable.map_err(|refusal| status::rejection(&refusal.into()))?;
+        usable.map_err(status::refused)?;
         let restore = OperationRequest::RestoreSnapshot { name, generation };
-        self.begin_restore(&caller, &request.request_id, &vm, restore, request.dry_run)
-            .await
-            .map(Response::new)
+        self.begin_restore(&caller, &request.request_id, &vm, restore, request.dry_run).await
     }
 }

@@ -24,15 +24,9 @@ use tonic::{Request, Response, Status};
 use super::DataApi;
 use crate::cluster::service::change::find as find_node;
 use crate::service::{Reply, ResponseStream, parse_optional};
-use crate::{Server, status};
+use crate::status;
 
-#[derive(Clone)]
-pub struct VolumeApi {
-    pub(crate) server: Server,
-    pub(crate) data: DataApi,
-}
-
-impl VolumeApi {
+impl DataApi {
     /// Has a VM's host take the files at the paths of its volumes as their data. Returns whether any had been replaced.
     /// A choice that the cluster itself waits for comes first, and needs no host. A running guest would keep writing to
     /// the earlier files.
@@ -44,15 +38,11 @@ impl VolumeApi {
             {
                 return None;
             }
-            let (node, volumes) = state
-                .created_images(vm, |_| true)
-                .ok()
-                .filter(|(node, _)| state.data_host(vm, *node).is_ok())?;
-            Some((node, volumes))
+            state.created_images(vm, |_| true).ok().filter(|(node, _)| state.data_host(vm, *node).is_ok())
         });
         let Some((node, volumes)) = found else { return Ok(false) };
         let request = AcceptDataRequest { vm: vm.to_string(), volumes: encode_json("volumes", &volumes)? };
-        let response = self.data.hosts.data_of(node).await?.accept_data(request).await?;
+        let response = self.hosts.data_of(node).await?.accept_data(request).await?;
         Ok(!response.get_ref().volumes.is_empty())
     }
 }
@@ -105,7 +95,7 @@ fn next_start_warnings(
 }
 
 #[tonic::async_trait]
-impl VolumeService for VolumeApi {
+impl VolumeService for DataApi {
     async fn list(&self, request: Request<ListVolumesRequest>) -> Reply<ListVolumesResponse> {
         let (ListVolumesRequest { tenant, stale }, caller) = self.server.called(request)?;
         let tenant = parse_optional::<TenantName>(&tenant)?;
@@ -113,14 +103,12 @@ impl VolumeService for VolumeApi {
         let response = self.server.state.read(|state| {
             let is_listed = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
             let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.abandoned.keys()).collect();
-            let volumes = vms
-                .into_iter()
-                .filter(|vm| is_listed(vm) && caller.has_role_in(vm.tenant()))
-                .flat_map(|vm| {
-                    state.images_of(vm).map(|(name, volume)| {
-                        volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
-                    })
-                });
+            let listed = vms.into_iter().filter(|vm| is_listed(vm) && caller.has_role_in(vm.tenant()));
+            let volumes = listed.flat_map(|vm| {
+                state.images_of(vm).map(|(name, volume)| {
+                    volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
+                })
+            });
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
             ListVolumesResponse { volumes: volumes.collect(), revision, incarnation }
         });
@@ -130,9 +118,7 @@ impl VolumeService for VolumeApi {
     async fn delete(&self, request: Request<DeleteVolumeRequest>) -> Reply<DeleteVolumeResponse> {
         let (request, caller) = self.server.called(request)?;
         let (id, instance) = (volume_id(&request.volume)?, request.life.map(Epoch));
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         caller.audit_object(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
         self.server.linearize().await?;
@@ -140,7 +126,7 @@ impl VolumeService for VolumeApi {
             let volume = state.check_volume_deletion(&id, instance)?;
             Ok::<_, Rejection>((volume_view(state, &id, volume), volume.instance))
         });
-        let (volume, instance) = checked.map_err(|refused| status::rejection(&refused))?;
+        let (volume, instance) = checked.map_err(status::refused)?;
         if request.dry_run {
             return Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone: false }));
         }
@@ -199,29 +185,24 @@ impl VolumeService for VolumeApi {
     type ExportStream = ResponseStream<ExportVolumeResponse>;
 
     async fn copy(&self, request: Request<CopyVolumesRequest>) -> Reply<Restore> {
-        self.data.copy(request).await.map(Response::new)
+        self.copy_volumes(request).await
     }
 
     async fn export(&self, request: Request<ExportVolumeRequest>) -> Reply<Self::ExportStream> {
-        self.data.export(request).await.map(Response::new)
+        self.export_volume(request).await.map(Response::new)
     }
 
     async fn forget(&self, request: Request<ForgetVolumesRequest>) -> Reply<ForgetVolumesResponse> {
         let (request, caller) = self.server.called(request)?;
         let vm = vm_id(&request.vm)?;
-        if request.dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(request.dry_run);
         caller.audit_object(&vm);
         let name = parse_optional::<VolumeName>(&request.name)?;
         self.server.linearize().await?;
-        let found = self.server.state.read(|state| {
-            let found = state.volumes_to_abandon(&vm, name.as_ref())?;
-            Ok::<_, Rejection>(
-                found.into_iter().map(|(name, node)| forgotten(state, &vm, name, node)).collect::<Vec<_>>(),
-            )
-        });
-        let volumes = found.map_err(|refused| status::rejection(&refused))?;
+        let volumes: Vec<_> = self.server.state.read(|state| {
+            let found = state.volumes_to_abandon(&vm, name.as_ref()).map_err(status::refused)?;
+            Ok::<_, Status>(found.into_iter().map(|(name, node)| forgotten(state, &vm, name, node)).collect())
+        })?;
         let warnings = self.server.state.read(|state| {
             let host = state.name_of(state.placement_ended_by_forget(&vm)?.0);
             Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
@@ -234,10 +215,8 @@ impl VolumeService for VolumeApi {
             let command = VolumeCommand::Forget { vm, volume: name };
             self.server.ask_for(request_id, caller.principal(), Command::Volume(command)).await?;
         }
-        Ok(Response::new(ForgetVolumesResponse {
-            volumes,
-            warnings: next_start.into_iter().chain(warnings).collect(),
-        }))
+        let warnings = next_start.into_iter().chain(warnings).collect();
+        Ok(Response::new(ForgetVolumesResponse { volumes, warnings }))
     }
 }
 

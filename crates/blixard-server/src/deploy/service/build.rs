@@ -81,10 +81,8 @@ impl BuildService for BuildApi {
             let mut client =
                 BuildServiceClient::new(channel.map_err(|status| unread(status::first_line(&status)))?);
             let response = client.log(on_behalf_of(caller.principal(), BuildLogRequest { number })).await;
-            let lost = |status: Status| {
-                if status::is_remote(&status) { status } else { unread(status::first_line(&status)) }
-            };
-            return Ok(Response::new(response.map_err(lost)?.into_inner()));
+            let response = response.map_err(|error| status::or_unreachable(error, unread))?;
+            return Ok(Response::new(response.into_inner()));
         }
         let builder =
             server.builder.as_ref().ok_or_else(|| unread("it is no longer a builder".to_owned()))?;

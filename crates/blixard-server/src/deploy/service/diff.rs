@@ -7,7 +7,6 @@ use blixard_api::v1::{ClosureDiff, DiffRequest, DiffResponse};
 use blixard_core::deploy::closure_diff::{self, Inventories, Inventory};
 use blixard_core::deploy::{history, spec_diff};
 use blixard_core::model::ClusterState;
-use blixard_core::model::rejection::Rejection;
 use blixard_core::ports::nix::NixStore;
 use blixard_model::{ClosureRef, GenerationNumber, StorePath, VmId};
 use tonic::Status;
@@ -35,7 +34,7 @@ fn compare_specs(
     id: &VmId,
     request: &DiffRequest,
 ) -> Result<(DiffResponse, ClosurePair), Status> {
-    let vm = state.vms.get(id).ok_or_else(|| status::rejection(&Rejection::UnknownVm { vm: id.clone() }))?;
+    let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
     let absent = |which: String| {
         let hint = format!("list its generations with `blixard vm history {id}`");
         with_hint(Status::not_found(format!("VM {id} has no generation {which}")), &hint)

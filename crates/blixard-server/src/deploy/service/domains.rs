@@ -20,12 +20,8 @@ const WARNINGS_MAX: usize = 10;
 pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events) {
     let domains: BTreeSet<Domain> = server.state.read(|state| {
         let workloads: BTreeSet<_> = vms.iter().map(|deployed| state.workload_of(&deployed.vm)).collect();
-        state
-            .ingress
-            .sites()
-            .filter(|site| workloads.contains(site.workload))
-            .map(|site| site.domain.clone())
-            .collect()
+        let sites = state.ingress.sites().filter(|site| workloads.contains(site.workload));
+        sites.map(|site| site.domain.clone()).collect()
     });
     if domains.is_empty() {
         return;
@@ -35,14 +31,10 @@ pub(super) async fn report(server: &Server, vms: &[DeployedVm], events: &Events)
         ingress.policy.source_of(domain).is_some()
             && ingress.certificate_of(domain).is_none_or(|(_, certificate)| certificate.ended == 0)
     };
-    let is_waiting = || server.state.read(|state| domains.iter().any(|domain| is_pending(state, domain)));
-    let mut changes = server.state.changes();
-    if is_waiting() {
+    let are_ordered = |state: &ClusterState| !domains.iter().any(|domain| is_pending(state, domain));
+    if !server.state.read(are_ordered) {
         emit_messages(events, vec!["waiting for certificates".to_owned()]).await;
-        let _ = tokio::time::timeout(ORDER_WAIT, async {
-            while is_waiting() && changes.changed().await.is_ok() {}
-        })
-        .await;
+        let _ = tokio::time::timeout(ORDER_WAIT, server.state.until(are_ordered)).await;
     }
     let warnings = server.state.read(|state| {
         let problem = |domain| {

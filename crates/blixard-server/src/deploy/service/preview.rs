@@ -33,7 +33,7 @@ async fn or_refusals<T>(
     if let Err(rejection) = &result {
         resolved.list_other_refusals(&rejection.clone().into(), flake.clone()).await;
     }
-    result.map_err(|rejection| status::rejection(&rejection))
+    result.map_err(status::refused)
 }
 
 impl Call {

@@ -22,11 +22,9 @@ const ROUTES_WAIT: Duration = Duration::from_secs(5);
 const WARNINGS_MAX: usize = 1000;
 
 pub(super) async fn report(server: &Server, hosts: &dyn ConsoleAccess, vms: &[DeployedVm], events: &Events) {
-    let mut changes = server.state.changes();
-    let is_waiting = || {
-        server.state.read(|state| vms.iter().any(|deployed| unchecked_port(state, &deployed.vm).is_some()))
-    };
-    let _ = timeout(CHECK_WAIT, async { while is_waiting() && changes.changed().await.is_ok() {} }).await;
+    let checked =
+        server.state.until(|state| vms.iter().all(|deployed| unchecked_port(state, &deployed.vm).is_none()));
+    let _ = timeout(CHECK_WAIT, checked).await;
     let late = await_routes(server, hosts, vms).await;
     let mut warnings: Vec<_> = server.state.read(|state| {
         let of_hosts = late.iter().map(|node| {
@@ -108,10 +106,8 @@ fn expected_routes(state: &ClusterState, vms: &[DeployedVm]) -> MapChange {
     let is_reachable =
         |entry: &MapVm| entry.healthy && !(entry.published.is_empty() && entry.served.is_empty());
     let entries = vms.iter().filter_map(|deployed| {
-        Some((
-            state.instance_name(&deployed.vm).for_host(),
-            Some(MapVm::of(state, &deployed.vm).filter(is_reachable)?),
-        ))
+        let entry = MapVm::of(state, &deployed.vm).filter(is_reachable)?;
+        Some((state.instance_name(&deployed.vm).for_host(), Some(entry)))
     });
     let mut expected = MapChange { vms: entries.collect(), ..MapChange::default() };
     expected.proxy.revision = state.ingress.revision;

@@ -136,9 +136,7 @@ impl ClusterStores {
     ) -> Reply<CollectGarbageResponse> {
         let (CollectGarbageRequest { request_id, dry_run, keep, node }, caller) =
             self.server.called(request)?;
-        if dry_run {
-            caller.audit_only_refusal();
-        }
+        caller.audit_unless(dry_run);
         let by = caller.principal();
         if matches!(by, Some(Principal::Node { .. })) {
             return Err(Status::permission_denied("only users may start garbage collection"));

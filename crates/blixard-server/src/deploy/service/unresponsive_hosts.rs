@@ -16,7 +16,7 @@ use blixard_core::model::{ClusterState, Fence, Presence};
 use blixard_core::time::BootMillis;
 use blixard_model::{NodeId, VmId};
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::events::{Events, emit};
@@ -39,10 +39,6 @@ pub(super) struct UnresponsiveHosts(Mutex<BTreeMap<NodeId, BootMillis>>);
 pub(super) type StageSince = BTreeMap<VmId, (Stage, BootMillis)>;
 
 impl UnresponsiveHosts {
-    fn since(&self) -> MutexGuard<'_, BTreeMap<NodeId, BootMillis>> {
-        self.0.lock()
-    }
-
     /// Probes the hosts of these VMs periodically until the caller disconnects.
     pub(super) async fn watch(&self, server: &Server, vms: &[DeployedVm], events: &Events) {
         let mut announced: BTreeSet<NodeId> = BTreeSet::new();
@@ -54,7 +50,7 @@ impl UnresponsiveHosts {
                 hosts.into_iter().map(|host| async move { (!responds(server, host).await).then_some(host) });
             let silent: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
             let late: Vec<NodeId> = {
-                let mut since = self.since();
+                let mut since = self.0.lock();
                 since.retain(|host, _| silent.contains(host));
                 for &host in &silent {
                     since.entry(host).or_insert(now);
@@ -92,7 +88,7 @@ impl UnresponsiveHosts {
         if *before != stage {
             (*before, *since) = (stage.clone(), now);
         }
-        let silent = self.since().get(&host).copied();
+        let silent = self.0.lock().get(&host).copied();
         if silent.is_none_or(|silent| now.since(silent.max(*since)) < HOST_TIMEOUT_MS) {
             return stage;
         }

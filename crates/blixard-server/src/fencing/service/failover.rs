@@ -74,8 +74,9 @@ pub async fn pause_before_shutdown(server: &Server) {
     if !server.state.read(can_pause) || !is_needed_for_quorum(server).await {
         return;
     }
-    let (proposer, pause) = (server.proposer(), FenceCommand::PauseFailover { server: Some(server.node) });
-    let proposal = proposer.propose_with_retry(proposer.fresh_request(), Command::Fence(pause));
+    let proposer = server.proposer();
+    let pause = FenceCommand::PauseFailover { server: Some(server.node) };
+    let proposal = proposer.submit_with_retry(Command::Fence(pause));
     match timeout(server.peers.timeout(COMMIT_TIMEOUT), proposal).await {
         Ok(Ok(_)) => tracing::info!("the quorum needs this server, so failover is paused until it is back"),
         Ok(Err(failure)) => return tracing::warn!(reason = chain(&failure), "cannot pause failover"),

@@ -12,10 +12,11 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, IngressCommand};
 use blixard_core::model::rejection::IngressRejection;
 use blixard_core::status::ingress::ingress_problems;
-use blixard_model::{Domain, NodeId};
+use blixard_model::{Domain, NodeId, VmId};
 use tonic::Status;
 
 use super::NetworkApi;
+use crate::service::parse;
 use crate::status::{self, internal};
 use crate::{Caller, Server};
 
@@ -23,8 +24,8 @@ use crate::{Caller, Server};
 const RENEWAL_WAIT: Duration = Duration::from_secs(45);
 const NAMES_MAX: usize = 100;
 
-pub(super) fn domain(text: &str) -> Result<Domain, Status> {
-    text.parse().map_err(|error: blixard_model::DomainError| Status::invalid_argument(error.to_string()))
+fn unknown_domain(domain: &Domain) -> Status {
+    status::refused(IngressRejection::UnknownDomain { domain: domain.clone() })
 }
 
 impl NetworkApi {
@@ -35,13 +36,33 @@ impl NetworkApi {
             let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
             domains.sort_by(|first, other| (&first.domain, &first.url).cmp(&(&other.domain, &other.url)));
             let mut problems = ingress_problems(state);
-            let client = self.acme.as_ref().filter(|_| state.ingress.policy.acme.is_some());
-            let missing = client.and_then(|client| client.check().err());
-            problems.extend(missing.map(|problem| format!("{}: {problem}", state.name_of(server.node))));
+            if state.ingress.policy.acme.is_some()
+                && let Some(client) = &self.acme
+                && let Err(problem) = client.check()
+            {
+                problems.push(format!("{}: {problem}", state.name_of(server.node)));
+            }
             let mut hosts: Vec<_> = state.ingress_hosts().map(|(id, _)| state.name_of(id)).collect();
             hosts.sort();
             ListDomainsResponse { domains, hosts, problems }
         })
+    }
+
+    /// The workload that serves a domain. Fails unless the caller has `role` in its tenant.
+    pub(super) fn workload_of(
+        &self,
+        domain: &Domain,
+        caller: &Caller,
+        role: TenantRole,
+    ) -> Result<VmId, Status> {
+        let workload = self
+            .server
+            .state
+            .read(|state| Some(state.ingress.sites().find(|site| site.domain == domain)?.workload.clone()));
+        let workload = workload.filter(|workload| caller.has_role_in(workload.tenant()));
+        let workload = workload.ok_or_else(|| unknown_domain(domain))?;
+        caller.require(workload.tenant(), role)?;
+        Ok(workload)
     }
 
     pub(super) async fn renew(
@@ -50,37 +71,27 @@ impl NetworkApi {
         caller: &Caller,
     ) -> Result<RenewCertificateResponse, Status> {
         let server = &self.server;
-        let (id, domain) = (server.request_id(&request.request_id)?, domain(&request.domain)?);
+        let (id, domain) = (server.request_id(&request.request_id)?, parse::<Domain>(&request.domain)?);
         caller.audit_object(&domain);
         server.linearize().await?;
-        let workload = server
-            .state
-            .read(|state| Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.clone()));
-        let unknown =
-            || status::rejection(&IngressRejection::UnknownDomain { domain: domain.clone() }.into());
-        let workload =
-            workload.filter(|workload| caller.has_role_in(workload.tenant())).ok_or_else(unknown)?;
-        caller.require(workload.tenant(), TenantRole::Deployer)?;
-        let mut changes = server.state.changes();
+        let workload = self.workload_of(&domain, caller, TenantRole::Deployer)?;
         let ends = |state: &ClusterState| {
             state.ingress.certificate_of(&domain).map_or(0, |(_, record)| record.ended)
         };
         let before = server.state.read(ends);
-        server
-            .ask_for(
-                id,
-                caller.principal(),
-                Command::Ingress(IngressCommand::Renew { domain: domain.clone() }),
-            )
-            .await?;
-        let wait = async { while server.state.read(ends) == before && changes.changed().await.is_ok() {} };
+        let command = Command::Ingress(IngressCommand::Renew { domain: domain.clone() });
+        server.ask_for(id, caller.principal(), command).await?;
+        let wait = server.state.until(|state| ends(state) != before);
         let ended = tokio::time::timeout(RENEWAL_WAIT, wait).await.is_ok();
         let view = |state: &ClusterState| {
             let site =
                 state.ingress.sites().find(|site| *site.domain == domain && *site.workload == workload)?;
             Some(domain_view(state, site, server.clock.wall()))
         };
-        Ok(RenewCertificateResponse { ended, domain: Some(server.state.read(view).ok_or_else(unknown)?) })
+        Ok(RenewCertificateResponse {
+            ended,
+            domain: Some(server.state.read(view).ok_or_else(|| unknown_domain(&domain))?),
+        })
     }
 }
 
@@ -98,7 +109,7 @@ pub(crate) async fn certificates_for(
     }
     let mut bundles = BTreeMap::new();
     for text in names {
-        let name = domain(text)?;
+        let name: Domain = parse(text)?;
         let Some(issued) = server.state.read(|state| state.ingress.certificates.get(&name)?.issued.clone())
         else {
             continue;

@@ -6,13 +6,13 @@ use blixard_api::LOGGED_REQUESTS_MAX;
 use blixard_api::v1::{ListRequestsRequest, ListRequestsResponse, ReadRequestsRequest, ReadRequestsResponse};
 use blixard_core::access::state::TenantRole;
 use blixard_core::model::first_name;
-use blixard_core::model::rejection::IngressRejection;
-use blixard_model::{Domain, NodeId, TenantName};
+use blixard_model::NodeId;
 use futures_util::future::join_all;
 use tonic::Status;
 
-use super::{NetworkApi, ingress};
-use crate::{Caller, status};
+use super::NetworkApi;
+use crate::Caller;
+use crate::service::parse;
 
 const HOST_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -24,7 +24,7 @@ impl NetworkApi {
         caller: &Caller,
     ) -> Result<ListRequestsResponse, Status> {
         let ListRequestsRequest { domain, limit, positions } = request;
-        let tenant = self.tenant_of(ingress::domain(&domain)?, caller)?;
+        let tenant = self.workload_of(&parse(&domain)?, caller, TenantRole::Operator)?.tenant().to_string();
         if limit > LOGGED_REQUESTS_MAX {
             return Err(Status::invalid_argument(format!("limit: at most {LOGGED_REQUESTS_MAX} requests")));
         }
@@ -36,10 +36,9 @@ impl NetworkApi {
         let others = positions.values().min().unwrap_or(&0);
         let answers = join_all(hosts.iter().map(|(node, name)| {
             let since_ms = *positions.get(name).unwrap_or(others);
-            self.read_host(
-                *node,
-                ReadRequestsRequest { tenant: tenant.to_string(), domain: domain.clone(), limit, since_ms },
-            )
+            let request =
+                ReadRequestsRequest { tenant: tenant.clone(), domain: domain.clone(), limit, since_ms };
+            self.read_host(*node, request)
         }))
         .await;
         let mut all = ListRequestsResponse { positions, ..Default::default() };
@@ -62,16 +61,6 @@ impl NetworkApi {
         all.requests.sort_by_key(|entry| entry.at_ms);
         all.requests.drain(..all.requests.len().saturating_sub(limit as usize));
         Ok(all)
-    }
-
-    fn tenant_of(&self, domain: Domain, caller: &Caller) -> Result<TenantName, Status> {
-        let tenant = self.server.state.read(|state| {
-            Some(state.ingress.sites().find(|site| *site.domain == domain)?.workload.tenant().clone())
-        });
-        let unknown = || status::rejection(&IngressRejection::UnknownDomain { domain }.into());
-        let tenant = tenant.filter(|tenant| caller.has_role_in(tenant)).ok_or_else(unknown)?;
-        caller.require(&tenant, TenantRole::Operator)?;
-        Ok(tenant)
     }
 
     async fn read_host(

@@ -15,16 +15,11 @@ use blixard_model::{GenerationNumber, HOST_KEY_CREDENTIAL, NodeId, SecretId, VmI
 use blixard_pki::ClusterKey;
 use tonic::{Request, Response, Status};
 
-use crate::Server;
+use super::SecretApi;
 use crate::keyring::Encrypted;
 use crate::network::service::ingress::certificates_for;
 use crate::service::Reply;
 use crate::status::{self, internal};
-
-#[derive(Clone)]
-pub struct SecretPeerApi {
-    pub(crate) server: Server,
-}
 
 /// The credentials that a host may receive for one start of a VM.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,7 +28,7 @@ pub(super) struct Release {
     pub(super) host_key: bool,
 }
 
-impl SecretPeerApi {
+impl SecretApi {
     /// Checks that `node` is another server.
     pub(super) fn require_server(&self, node: NodeId) -> Result<NodeId, Status> {
         if node != self.server.node && self.server.is_server(node) {
@@ -44,15 +39,13 @@ impl SecretPeerApi {
 }
 
 #[tonic::async_trait]
-impl SecretPeerService for SecretPeerApi {
+impl SecretPeerService for SecretApi {
     async fn fetch(&self, request: Request<FetchSecretsRequest>) -> Reply<FetchSecretsResponse> {
         // A stale state could still show the VM on its previous host.
         self.server.linearize().await?;
         let node = self.server.calling_member(request.extensions())?;
-        let (instance, generation) = (
-            InstanceName::from_host(vm_id(&request.get_ref().vm)?),
-            GenerationNumber(request.get_ref().generation),
-        );
+        let instance = InstanceName::from_host(vm_id(&request.get_ref().vm)?);
+        let generation = GenerationNumber(request.get_ref().generation);
         let (vm, Release { ciphertexts, host_key }) = self.server.state.read(|state| {
             let id = state.vm_of(&instance);
             release(state, node, &id, generation).map(|release| (state.owner_of(&id).clone(), release))
@@ -117,10 +110,8 @@ pub(super) fn release(
     id: &VmId,
     generation: GenerationNumber,
 ) -> Result<Release, Status> {
-    let arrives = state
-        .data
-        .pending_move(id)
-        .is_some_and(|(_, moved)| moved.to == node && moved.method == MoveMethod::Live);
+    let pending_move = state.data.pending_move(id);
+    let arrives = pending_move.is_some_and(|(_, moved)| moved.to == node && moved.method == MoveMethod::Live);
     let placed = state.vms.get(id).filter(|vm| vm.run.host() == Some(node) || arrives);
     let vm =
         placed.ok_or_else(|| Status::permission_denied(format!("VM {id} is not placed on this host")))?;
@@ -135,7 +126,7 @@ pub(super) fn release(
         let secret = SecretId::new(id.tenant().clone(), name).map_err(internal)?;
         let value = state.secrets.value_for(&secret, state.owner_of(id), found);
         let Some(stored) = value.and_then(|value| Encrypted::of_value(&state.secrets, &secret, value)) else {
-            return Err(status::rejection(&SecretRejection::Missing { vm: id.clone(), id: secret }.into()));
+            return Err(status::refused(SecretRejection::Missing { vm: id.clone(), id: secret }));
         };
         ciphertexts.push(stored);
     }

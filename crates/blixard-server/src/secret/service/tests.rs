@@ -4,7 +4,7 @@ use blixard_core::model::Restart;
 use blixard_model::{Definition, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use tonic::{Code, Extensions};
 
-use super::peer::{Release, SecretPeerApi, release};
+use super::peer::{Release, release};
 use super::*;
 use crate::fencing::leader::tests::bench::{Bench, HERE, HOST, OPEN};
 use crate::keyring::Encrypted;
@@ -74,7 +74,7 @@ async fn host_cannot_fetch_for_replaced_generation() {
 #[tokio::test(start_paused = true)]
 async fn users_cannot_call_peer_service() {
     let (bench, _) = placed();
-    let api = SecretPeerApi { server: bench.server.clone() };
+    let api = SecretApi { server: bench.server.clone() };
     let mut extensions = Extensions::default();
     assert_eq!(api.server.calling_member(&extensions).unwrap_err().code(), Code::PermissionDenied);
     extensions.insert(LocalUser(1000));
@@ -86,7 +86,7 @@ async fn users_cannot_call_peer_service() {
 #[tokio::test(start_paused = true)]
 async fn host_cannot_read_cluster_key() {
     let (bench, _) = placed();
-    let api = SecretPeerApi { server: bench.server.clone() };
+    let api = SecretApi { server: bench.server.clone() };
     assert_eq!(api.require_server(NodeId(OPEN)).unwrap_err().code(), Code::PermissionDenied);
 }
 

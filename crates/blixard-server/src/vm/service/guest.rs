@@ -3,8 +3,6 @@
 mod journal;
 mod leaderless;
 
-use std::sync::Arc;
-
 use blixard_api::hint::with_hint;
 use blixard_api::v1::guest_input::Input;
 use blixard_api::v1::guest_open::Operation;
@@ -20,20 +18,14 @@ use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::leaderless::Deadline;
+use super::VmApi;
 use crate::audit::session_action;
 use crate::gate::TokenCall;
-use crate::hosts::ConsoleAccess;
 use crate::service::{Reply, ResponseStream};
-use crate::{Server, status};
-
-#[derive(Clone)]
-pub struct GuestApi {
-    pub(crate) server: Server,
-    pub(crate) hosts: Arc<dyn ConsoleAccess>,
-}
+use crate::status;
 
 #[tonic::async_trait]
-impl GuestService for GuestApi {
+impl GuestService for VmApi {
     type SessionStream = ResponseStream<GuestOutput>;
     type JournalStream = ResponseStream<GuestJournalEntry>;
     type QueryJournalStream = ResponseStream<GuestJournalEntry>;
@@ -74,19 +66,16 @@ impl GuestService for GuestApi {
     }
 }
 
-impl GuestApi {
+impl VmApi {
     /// Passes on the host's own errors, and adds context to transport errors.
     fn explain_failure(&self, vm: VmId, host: NodeId) -> impl Fn(Status) -> Status + Send + Sync + use<> {
         let host = self.server.state.read(|state| state.name_of(host));
         move |status| {
-            if status::is_remote(&status) {
-                return status;
-            }
-            let text = format!("lost the connection to {vm} on host {host}: {}", status::first_line(&status));
-            with_hint(
-                Status::unavailable(text),
-                &format!("run `blixard vm show {vm}` to see the VM's status"),
-            )
+            status::or_unreachable(status, |cause| {
+                let lost =
+                    Status::unavailable(format!("lost the connection to {vm} on host {host}: {cause}"));
+                with_hint(lost, &format!("run `blixard vm show {vm}` to see the VM's status"))
+            })
         }
     }
 }
@@ -105,11 +94,8 @@ fn name_of(operation: Option<&Operation>) -> &'static str {
 fn running_instance(state: &ClusterState, id: &VmId, needs_agent: bool) -> Result<Instance, Status> {
     let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
     let generation = vm.generations.get(&vm.run.generation().unwrap_or(vm.target));
-    if needs_agent
-        && generation
-            .and_then(|generation| state.specs.get(&generation.spec))
-            .is_none_or(|spec| spec.agent.is_none())
-    {
+    let spec = generation.and_then(|generation| state.specs.get(&generation.spec));
+    if needs_agent && spec.is_none_or(|spec| spec.agent.is_none()) {
         return Err(no_agent(id));
     }
     vm.run.host().map(|host| Instance { host, name: state.instance_name(id) }).ok_or_else(|| {

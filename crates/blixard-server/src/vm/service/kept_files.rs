@@ -37,7 +37,7 @@ impl VmApi {
     }
 
     async fn state_dir_on(&self, host: NodeId, vm: &VmId) -> Option<String> {
-        let mut client = self.consoles.of(host).await.ok()?;
+        let mut client = self.hosts.of(host).await.ok()?;
         let response = client.state_dir(StateDirRequest { vm: vm.to_string() }).await.ok()?;
         Some(response.into_inner().path)
     }

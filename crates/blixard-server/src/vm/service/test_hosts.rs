@@ -40,7 +40,7 @@ impl TestHosts {
     }
 
     pub(super) fn api(self, bench: &Bench) -> VmApi {
-        VmApi { server: bench.server.clone(), consoles: Arc::new(self) }
+        VmApi { server: bench.server.clone(), hosts: Arc::new(self) }
     }
 }
 

@@ -15,7 +15,7 @@ fn from<T>(caller: &Caller, message: T) -> Request<T> {
 
 /// Every response that describes `shop/web`.
 async fn responses(bench: &Bench, caller: Caller) -> [String; 6] {
-    let api = VmApi { server: bench.server.clone(), consoles: Arc::new(super::hosts::Hosts(None)) };
+    let api = VmApi { server: bench.server.clone(), hosts: Arc::new(super::hosts::Hosts(None)) };
     let (vm, stale) = ("shop/web".to_owned(), true);
     let shown = api.get(from(&caller, GetVmRequest { vm: vm.clone(), stale })).await.unwrap();
     let listed = api.list(from(&caller, ListVmsRequest { stale, ..Default::default() })).await.unwrap();

@@ -9,12 +9,12 @@ use blixard_model::VmId;
 use futures_util::{TryStreamExt as _, stream};
 use tonic::Status;
 
-use super::{GuestApi, ResponseStream, no_agent};
+use super::{ResponseStream, VmApi, no_agent};
 use crate::{Caller, status};
 
 type Entries = ResponseStream<GuestJournalEntry>;
 
-impl GuestApi {
+impl VmApi {
     pub(super) async fn relay_journal(
         &self,
         caller: &Caller,
@@ -30,16 +30,9 @@ impl GuestApi {
         }
         let changes = self.server.state.changes();
         let opened_ms = self.server.clock.wall().0;
-        let follower = Follower {
-            api: self.clone(),
-            vm,
-            query,
-            instance,
-            entries,
-            changes,
-            opened_ms,
-            unread_from_ms: opened_ms,
-        };
+        let api = self.clone();
+        let follower =
+            Follower { api, vm, query, instance, entries, changes, opened_ms, unread_from_ms: opened_ms };
         Ok(Box::pin(stream::try_unfold(follower, Follower::next)))
     }
 
@@ -58,7 +51,7 @@ impl GuestApi {
 }
 
 struct Follower {
-    api: GuestApi,
+    api: VmApi,
     vm: VmId,
     query: JournalQuery,
     instance: Instance,
