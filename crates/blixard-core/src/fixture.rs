@@ -1,6 +1,8 @@
 //! Test fixtures: short constructors for VMs, hosts and commands.
 
-use blixard_model::definition::{Share, ShareProtocol, Volume, VolumeKind};
+use blixard_model::definition::{
+    Constraint, ConstraintOperator, OnPartition, Share, ShareProtocol, Volume, VolumeKind,
+};
 use blixard_model::{
     ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, GenerationNumber, Incarnation,
     LogPosition, Manifest, NodeId, PathRecord, RequestId, Sha256Hash, StorePath, VmId,
@@ -8,15 +10,18 @@ use blixard_model::{
 
 use crate::access::state::Policy;
 use crate::cluster::state::version::SUPPORTED_VERSIONS;
+use crate::fencing::assignment::{Attachment, Intent, RunIntent, assignments_of};
 use crate::model::command::{
     AccessCommand, Command, Deploy, DeployRollout, Envelope, FenceCommand, Outcome, PlacementCommand,
     TakeOver, VmDefinition, VolumeCommand,
 };
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, Desired, Files, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Principal, Role, VmReport,
+    ClusterState, Desired, Eligibility, Files, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Principal,
+    Role, VmReport,
 };
-use crate::scheduler::StandbyChange;
+use crate::ports::units::{ObservedUnit, UnitState};
+use crate::scheduler::{PlacementDecision, StandbyChange};
 use crate::time::UnixMillis;
 
 /// The default Nix platform of test hosts and test VMs.
@@ -49,6 +54,47 @@ pub(crate) fn spec(memory_mib: u64) -> Definition {
     let mut spec = Definition::minimal(1, memory_mib);
     spec.resources.overhead_mib = 0;
     spec
+}
+
+/// A spec whose VM keeps running when its host loses the lease.
+pub(crate) fn keep_spec(memory_mib: u64) -> Definition {
+    let mut spec = spec(memory_mib);
+    spec.placement.on_partition = OnPartition::Keep;
+    spec
+}
+
+pub(crate) fn constraint(label: &str, operator: ConstraintOperator, values: &[&str]) -> Constraint {
+    let values = values.iter().map(|value| (*value).to_owned()).collect();
+    Constraint { label: label.to_owned(), operator, values }
+}
+
+/// The order to run a generation with the closure `a`, without volumes or a network.
+pub(crate) fn run_intent(generation: u64, spec: Definition) -> RunIntent {
+    RunIntent {
+        continues: None,
+        expectations: None,
+        generation: GenerationNumber(generation),
+        closure: closure("a"),
+        spec,
+        orders: blixard_model::StartOrders::default(),
+        sources: Vec::new(),
+        volumes: [].into(),
+        network: Attachment::None,
+    }
+}
+
+/// The unit of `web`, with the process 100.
+pub(crate) fn observed_unit(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
+    ObservedUnit {
+        vm: vm("web"),
+        epoch: Some(Epoch(epoch)),
+        generation: Some(GenerationNumber(generation)),
+        state,
+        last_exit: None,
+        restarts: 0,
+        main_pid: Some(100),
+        environment: [].into(),
+    }
 }
 
 pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
@@ -220,6 +266,17 @@ pub(crate) fn back(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: AUTHORITY })
 }
 
+pub(crate) fn set_eligibility(node: u64, eligibility: Eligibility) -> Command {
+    Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })
+}
+
+pub(crate) fn begin_incarnation(number: u64, survivor: Option<u64>) -> Command {
+    Command::Fence(FenceCommand::BeginIncarnation {
+        incarnation: Incarnation(number),
+        survivor: survivor.map(NodeId),
+    })
+}
+
 /// Builds the command that applies the policy with this JSON.
 pub(crate) fn policy(json: &str) -> Command {
     Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(json).unwrap()) })
@@ -278,6 +335,12 @@ impl Cluster {
         cluster
     }
 
+    /// Registers a host, and opens the session of its first daemon.
+    pub(crate) fn add_host(&mut self, node: u64, facts: NodeFacts) {
+        self.ok(register(node, &[Role::Host]));
+        self.ok(session(node, 1, facts));
+    }
+
     /// Confirms for every host that it enforces its lease, if the cluster requires leases.
     pub(crate) fn arm(&mut self) {
         let Some(held) = self.state.fencing.since else { return };
@@ -321,6 +384,36 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn deploy(&mut self, name: &str, runner: &str, spec: Definition) -> Outcome {
         self.ok(deploy(vec![definition(name, runner, spec)]))
+    }
+
+    /// Places a VM, and reports its first generation as healthy.
+    #[track_caller]
+    pub(crate) fn start_on(&mut self, name: &str, node: u64, epoch: u64) {
+        self.ok(place(name, node, epoch));
+        self.ok(report(node, name, epoch, running(1, HealthStatus::Healthy)));
+    }
+
+    /// Deploys a new VM with the closure `a`, and brings it up on this host.
+    #[track_caller]
+    pub(crate) fn deploy_running(&mut self, name: &str, node: u64, spec: Definition) {
+        self.deploy(name, "a", spec);
+        self.start_on(name, node, 1);
+    }
+
+    /// Applies the placements of a plan.
+    #[track_caller]
+    pub(crate) fn place_all(&mut self, placements: Vec<PlacementDecision>) {
+        for PlacementDecision { vm, node, epoch } in placements {
+            self.ok(Command::Place { vm, node, epoch });
+        }
+    }
+
+    /// The order with which a host must run a VM.
+    #[track_caller]
+    pub(crate) fn assigned_run(&self, name: &str, node: u64) -> RunIntent {
+        let assignment = assignments_of(&self.state, NodeId(node)).assignments.remove(&vm(name));
+        let Intent::Run(run) = assignment.unwrap().intent else { panic!("{name} must not run") };
+        *run
     }
 
     #[track_caller]

@@ -84,7 +84,7 @@ pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::fencing::assignment::VolumeInstance;
-    use crate::fixture::{closure, spec, volume};
+    use crate::fixture::{run_intent, spec, volume};
     use crate::model::Creation;
 
     fn run() -> RunIntent {
@@ -95,19 +95,7 @@ mod tests {
             volume("media", 1, VolumeKind::Shared),
         ];
         let instance = VolumeInstance { epoch: Epoch(3), made: Creation::Created, rbd: None };
-        let generation = blixard_model::GenerationNumber(1);
-        let volumes = [("data".parse().unwrap(), instance)].into();
-        RunIntent {
-            continues: None,
-            expectations: None,
-            generation,
-            closure: closure("a"),
-            spec,
-            orders: blixard_model::StartOrders::default(),
-            sources: vec![],
-            volumes,
-            network: crate::fencing::assignment::Attachment::None,
-        }
+        RunIntent { volumes: [("data".parse().unwrap(), instance)].into(), ..run_intent(1, spec) }
     }
 
     #[test]

@@ -83,28 +83,16 @@ fn argv(unit: &TransientUnit, served: &[&Share], layout: &HostLayout) -> Vec<Str
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::{Epoch, GenerationNumber};
+    use blixard_model::Definition;
 
     use super::*;
-    use crate::fixture::{closure, share, spec, vm};
+    use crate::fixture::{run_intent, share, spec, vm};
     use crate::host::unit::run_unit;
     use crate::model::{DirectoryUse, Sharing};
 
     fn unit_of(shares: Vec<Share>, layout: &HostLayout) -> Result<TransientUnit, NoShare> {
-        let (vm, mut spec) = (vm("web"), spec(100));
-        spec.shares = shares;
-        let (closure, volumes) = (closure("a"), [].into());
-        let run = RunIntent {
-            continues: None,
-            expectations: None,
-            generation: GenerationNumber(1),
-            closure,
-            spec,
-            orders: blixard_model::StartOrders::default(),
-            sources: vec![],
-            volumes,
-            network: crate::fencing::assignment::Attachment::None,
-        };
+        let vm = vm("web");
+        let run = run_intent(1, Definition { shares, ..spec(100) });
         with_shares(run_unit(&vm, Epoch(7), &run, layout, None), &vm, &run, layout)
     }
 

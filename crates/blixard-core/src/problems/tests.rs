@@ -12,7 +12,9 @@ use crate::model::command::{
     AutomationCommand, Command, DataCommand, FenceCommand, GitopsControl, GitopsReport, GitopsRound,
     RolloutCommand,
 };
-use crate::model::{CRASH_LOOP_MS, HealthStatus, NodeFacts, StaleEvaluation};
+use crate::model::{
+    CRASH_LOOP_MS, Desired, HealthStatus, NodeFacts, RemovedNode, Role, StaleEvaluation, VmReport,
+};
 
 impl Cluster {
     fn found(&self, kind: Kind, observed: &Observation, measured: &Measurements) -> Vec<notify::Problem> {
@@ -58,11 +60,13 @@ fn healthy() -> Command {
     report(1, "web", 1, running(1, HealthStatus::Healthy))
 }
 
+fn update(runner: &str) -> Command {
+    deploy(vec![definition("web", runner, spec(100))])
+}
+
 fn serving(spec: Definition) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("web", "a", spec);
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(healthy());
+    cluster.deploy_running("web", 1, spec);
     cluster.ok(Command::Rollout(RolloutCommand::Advance));
     cluster
 }
@@ -82,16 +86,13 @@ fn observed_problems_last_as_long_as_their_observation() {
         ..Observation::default()
     };
     let full = |name: &str| vec![Space { name: name.to_owned(), size_bytes: 100, ..Space::default() }];
-    let measured = [(
-        NodeId(1),
-        NodeMeasurement {
-            disks: full("/nix"),
-            volumes: full("default/web:data"),
-            network_problems: vec!["no route".to_owned()],
-            ..NodeMeasurement::default()
-        },
-    )]
-    .into();
+    let measurement = NodeMeasurement {
+        disks: full("/nix"),
+        volumes: full("default/web:data"),
+        network_problems: vec!["no route".to_owned()],
+        ..NodeMeasurement::default()
+    };
+    let measured = [(NodeId(1), measurement)].into();
     for (kind, expected) in [
         (Kind::Quorum, "no quorum"),
         (
@@ -133,7 +134,7 @@ fn outage_names_the_stopped_vms_and_the_recovery() {
 #[test]
 fn old_server_is_called_idle_only_if_it_says_so() {
     let mut cluster = cluster();
-    let removed = crate::model::RemovedNode { node: NodeId(3), name: "n3".parse().unwrap(), at: cluster.at };
+    let removed = RemovedNode { node: NodeId(3), name: "n3".parse().unwrap(), at: cluster.at };
     cluster.state.registry.removed.extend([removed]);
     for (is_replaced, words) in [(true, "runs no VM"), (false, "may run the same VMs")] {
         let old_servers = [("n3".parse().unwrap(), is_replaced)].into();
@@ -162,18 +163,15 @@ fn clocks_that_differ_are_a_problem() {
 fn host_that_is_too_old_is_a_problem_until_its_upgrade() {
     let mut cluster = cluster();
     cluster.ok(session(1, 2, NodeFacts { machine_version: StateMachineVersion::V11, ..facts(1024) }));
-    cluster.clears(
-        Kind::Node,
-        "deployments are refused; Blixard is too old on n1",
-        session(1, 3, facts(1024)),
-    );
+    let upgrade = session(1, 3, facts(1024));
+    cluster.clears(Kind::Node, "deployments are refused; Blixard is too old on n1", upgrade);
 }
 
 #[test]
 fn server_that_is_too_old_stops_backups_until_its_upgrade() {
     let mut cluster = cluster();
     cluster.state.machine_version = StateMachineVersion::V11;
-    cluster.state.nodes.get_mut(&NodeId(1)).unwrap().roles.insert(crate::model::Role::Server);
+    cluster.state.nodes.get_mut(&NodeId(1)).unwrap().roles.insert(Role::Server);
     let upgrade = Command::AnnounceVersion { node: NodeId(1), newest: StateMachineVersion::V12 };
     cluster.clears(Kind::Node, "runs no schedule, backup", upgrade);
 }
@@ -181,13 +179,12 @@ fn server_that_is_too_old_stops_backups_until_its_upgrade() {
 #[test]
 fn killed_guest_is_a_problem_until_a_clean_stop() {
     let mut cluster = cluster();
-    cluster.ok(desired("web", crate::model::Desired::Stopped));
+    cluster.ok(desired("web", Desired::Stopped));
     cluster.ok(report(1, "web", 1, failed(0, &crate::vm::state::exit::kill_report("timeout"))));
-    cluster.ok(desired("web", crate::model::Desired::Running));
-    cluster.ok(place("web", 1, 2));
-    cluster.ok(report(1, "web", 2, running(1, HealthStatus::Healthy)));
-    cluster.ok(desired("web", crate::model::Desired::Stopped));
-    let stopped = report(1, "web", 2, crate::model::VmReport::Stopped);
+    cluster.ok(desired("web", Desired::Running));
+    cluster.start_on("web", 1, 2);
+    cluster.ok(desired("web", Desired::Stopped));
+    let stopped = report(1, "web", 2, VmReport::Stopped);
     cluster.clears(Kind::Data, "it was killed without a clean shutdown: timeout", stopped);
 }
 
@@ -208,11 +205,7 @@ fn fourth_exit_is_a_crash_loop_until_it_ages_or_is_replaced() {
         cluster.ok(report(1, "web", 1, running(1, HealthStatus::Pending)));
         cluster.ok(healthy());
     }
-    cluster.clone().clears(
-        Kind::CrashLoop,
-        "keeps crashing",
-        deploy(vec![definition("web", "b", spec(100))]),
-    );
+    cluster.clone().clears(Kind::CrashLoop, "keeps crashing", update("b"));
     cluster.at.0 += CRASH_LOOP_MS;
     assert_eq!(cluster.problems(Kind::CrashLoop), [""; 0]);
 }
@@ -285,29 +278,19 @@ fn outdated_evaluation_is_a_problem_until_resolved() {
     let mut cluster = cluster();
     let stale =
         StaleEvaluation { source: cluster.vm("web").source.clone(), name: "web".to_owned(), at: cluster.at };
-    cluster.ok(Command::StaleEvaluation { stale: stale.clone(), is_resolved: false });
-    cluster.clears(
-        Kind::Evaluation,
-        "outdated evaluation of web",
-        Command::StaleEvaluation { stale, is_resolved: true },
-    );
+    let evaluated = |is_resolved| Command::StaleEvaluation { stale: stale.clone(), is_resolved };
+    cluster.ok(evaluated(false));
+    cluster.clears(Kind::Evaluation, "outdated evaluation of web", evaluated(true));
 }
 
 #[test]
 fn domain_needs_a_proxy_and_a_certificate() {
     let mut cluster = cluster();
     cluster.ok(policy(r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true}}}"#));
-    cluster
-        .state
-        .ingress
-        .routes
-        .insert(vm("web"), serde_json::from_str(r#"{"http": {"domains": ["*.a.test"]}}"#).unwrap());
+    let routes = serde_json::from_str(r#"{"http": {"domains": ["*.a.test"]}}"#).unwrap();
+    cluster.state.ingress.routes.insert(vm("web"), routes);
     cluster.clears(Kind::Certificate, "needs a DNS challenge", policy("{}"));
-    cluster.clears(
-        Kind::Ingress,
-        "no host serves the domains",
-        deploy(vec![definition("web", "b", spec(100))]),
-    );
+    cluster.clears(Kind::Ingress, "no host serves the domains", update("b"));
 }
 
 #[test]
@@ -320,23 +303,19 @@ fn failed_deployment_is_a_problem_until_the_next() {
     cluster.ok(healthy());
     cluster.ok(Command::Rollout(RolloutCommand::Advance));
     assert_eq!(cluster.problems(Kind::Rollout), [""; 0]);
-    cluster.clears(Kind::Deployment, "was reverted", deploy(vec![definition("web", "c", spec(100))]));
+    cluster.clears(Kind::Deployment, "was reverted", update("c"));
 }
 
 #[test]
 fn paused_failover_is_a_problem() {
     let mut cluster = cluster();
     cluster.ok(Command::Fence(FenceCommand::PauseFailover { server: None }));
-    cluster.clears(
-        Kind::Failover,
-        "by an operator",
-        Command::Fence(FenceCommand::ResumeFailover { server: None }),
-    );
+    let resume = Command::Fence(FenceCommand::ResumeFailover { server: None });
+    cluster.clears(Kind::Failover, "by an operator", resume);
 }
 
 #[test]
 fn equal_mac_addresses_are_a_problem_once_they_are_on_bridges() {
-    use crate::fixture::{facts, place, session};
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     for (name, node) in [("a", 1), ("b", 2)] {
         let json = serde_json::json!({

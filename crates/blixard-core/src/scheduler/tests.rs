@@ -7,16 +7,18 @@ mod standby;
 
 use std::fmt::Write as _;
 
-use blixard_model::GenerationNumber;
 use blixard_model::definition::KvmUse;
+use blixard_model::{Definition, GenerationNumber};
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::state::version::StateMachineVersion;
 use crate::fixture::{
     Cluster, daemon, definition, delete, deploy, desired, facts, failed, place, register, report, report_of,
     running, session, spec,
 };
-use crate::model::{Desired, HealthStatus, Role, VmReport};
+use crate::model::command::Command;
+use crate::model::{Desired, HealthStatus, NodeFacts, Role, VmReport};
 
 /// The plan as text: placements in order, then the pending VMs with their reasons.
 fn shown(state: &ClusterState, now: u64) -> String {
@@ -51,17 +53,10 @@ fn each_ineligible_host_has_reason() {
     cluster.ok(register(2, &[Role::Server]));
     cluster.ok(session(2, 1, facts(9000)));
     cluster.ok(register(3, &[Role::Host]));
-    cluster.ok(register(4, &[Role::Host]));
-    let mut arm = facts(9000);
-    arm.system = "aarch64-linux".to_owned();
-    cluster.ok(session(4, 1, arm));
-    cluster.ok(register(5, &[Role::Host]));
-    let mut emulated = facts(9000);
-    emulated.kvm = false;
-    cluster.ok(session(5, 1, emulated));
+    cluster.add_host(4, NodeFacts { system: "aarch64-linux".to_owned(), ..facts(9000) });
+    cluster.add_host(5, NodeFacts { kvm: false, ..facts(9000) });
     cluster.arm();
-    let mut wanted = spec(200);
-    wanted.kvm = KvmUse::Required;
+    let mut wanted = Definition { kvm: KvmUse::Required, ..spec(200) };
     cluster.deploy("web", "a", wanted.clone());
     wanted.resources.memory_mib = 50;
     wanted.resources.vcpus = 65;
@@ -75,10 +70,7 @@ fn each_ineligible_host_has_reason() {
 #[test]
 fn vm_can_return_to_a_host_that_is_not_upgraded_yet() {
     let mut cluster = Cluster::with_hosts(&[]);
-    cluster.ok(register(1, &[Role::Host]));
-    let mut old = facts(1000);
-    old.machine_version = crate::cluster::state::version::StateMachineVersion::V11;
-    cluster.ok(session(1, 1, old));
+    cluster.add_host(1, NodeFacts { machine_version: StateMachineVersion::V11, ..facts(1000) });
     cluster.deploy("plain", "a", spec(1));
     assert_eq!(shown(&cluster.state, 0), "default/plain -> 1 at 1\n");
 }
@@ -86,8 +78,7 @@ fn vm_can_return_to_a_host_that_is_not_upgraded_yet() {
 #[test]
 fn unfenced_host_reason_includes_hint() {
     let mut cluster = Cluster::with_hosts(&[(1, 100)]);
-    cluster.ok(register(2, &[Role::Host]));
-    cluster.ok(session(2, 1, facts(9000)));
+    cluster.add_host(2, facts(9000));
     cluster.deploy("web", "a", spec(200));
     insta::assert_snapshot!(shown(&cluster.state, 0), @"default/web: no eligible node: n1: the VM needs 200 MiB of memory, but the host has 100 free; n2: the host cannot accept VMs until n1 holds a lease (if this takes minutes, run `blixard vm restart` for each VM there)");
     cluster.arm();
@@ -105,13 +96,8 @@ fn empty_cluster_has_own_reason() {
 fn preferred_kvm_is_not_required() {
     for (kvm, placed) in [(KvmUse::Required, 0), (KvmUse::Preferred, 1), (KvmUse::Unused, 1)] {
         let mut cluster = Cluster::with_hosts(&[]);
-        cluster.ok(register(1, &[Role::Host]));
-        let mut emulated = facts(1000);
-        emulated.kvm = false;
-        cluster.ok(session(1, 1, emulated));
-        let mut wanted = spec(1);
-        wanted.kvm = kvm;
-        cluster.deploy("web", "a", wanted);
+        cluster.add_host(1, NodeFacts { kvm: false, ..facts(1000) });
+        cluster.deploy("web", "a", Definition { kvm, ..spec(1) });
         assert_eq!(plan(&cluster.state, UnixMillis(0)).placements.len(), placed, "{kvm:?}");
     }
 }
@@ -251,12 +237,9 @@ fn pasts() -> impl Strategy<Value = Past> {
 
 fn cluster_of(hosts: &[(u64, bool, bool)], pasts: &[Past]) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[]);
-    for (at, &(memory_mib, kvm, hosts)) in hosts.iter().enumerate() {
-        let node = at as u64 + 1;
+    for (node, &(memory_mib, kvm, hosts)) in (1..).zip(hosts) {
         cluster.ok(register(node, if hosts { &[Role::Host] } else { &[Role::Server] }));
-        let mut facts = facts(memory_mib);
-        facts.kvm = kvm;
-        cluster.ok(session(node, 1, facts));
+        cluster.ok(session(node, 1, NodeFacts { kvm, ..facts(memory_mib) }));
     }
     cluster.arm();
     for (at, past) in pasts.iter().enumerate() {
@@ -314,15 +297,16 @@ proptest! {
     }
 }
 
+fn host_failed(epoch: u64, reason: &str) -> Command {
+    report(1, "web", epoch, VmReport::HostFailed { generation: GenerationNumber(1), reason: reason.into() })
+}
+
 #[test]
 fn host_failures_retry_indefinitely_with_capped_backoff() {
     let mut cluster = failed_times(7);
-    let host_failed = |epoch| {
-        let (generation, reason) = (GenerationNumber(1), "no node has it".to_owned());
-        report(1, "web", epoch, VmReport::HostFailed { generation, reason: reason.into() })
-    };
+
     cluster.ok(place("web", 1, 8));
-    cluster.ok(host_failed(8));
+    cluster.ok(host_failed(8, "no node has it"));
     let text = shown(&cluster.state, 1000);
     assert_eq!(text, "default/web: the VM failed 8 times and will be retried\nagain at 301000\n");
     // A guest failure after that still waits for an operator.
@@ -348,8 +332,7 @@ fn host_failures_do_not_count_towards_limit() {
     let mut cluster = failed_times(1);
     for epoch in 2..=20 {
         cluster.ok(place("web", 1, epoch));
-        let (generation, reason) = (GenerationNumber(1), "the disk is full".to_owned());
-        cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason: reason.into() }));
+        cluster.ok(host_failed(epoch, "the disk is full"));
     }
     for epoch in 21..=23 {
         cluster.ok(place("web", 1, epoch));

@@ -14,8 +14,8 @@ use crate::fixture::{Cluster, desired, discard, facts, place, report, session, s
 use crate::model::command::{AdmitNode, Command, MembershipCommand, Outcome};
 use crate::model::rejection::{MembershipRejection as Refused, Rejection};
 use crate::model::{
-    CERTIFICATES_KEPT, Desired, EVENTS_KEPT, Fence, PeerStatus, Role, Roles, TOKEN_REMEMBERED_MS,
-    TOKEN_TTL_MAX_MS, TOKENS_MAX, VmReport,
+    CERTIFICATES_KEPT, Desired, EVENTS_KEPT, Fence, PeerStatus, Role, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS,
+    TOKENS_MAX, VmReport,
 };
 use crate::time::UnixMillis;
 
@@ -30,13 +30,9 @@ fn authority() -> Command {
 }
 
 fn token(secret: &str, roles: &[Role]) -> Command {
-    let roles: Roles = roles.iter().copied().collect();
-    Command::Membership(MembershipCommand::CreateToken {
-        token: hash(secret),
-        roles,
-        ttl_ms: TTL_MS,
-        name: None,
-    })
+    let roles = roles.iter().copied().collect();
+    let create = MembershipCommand::CreateToken { token: hash(secret), roles, ttl_ms: TTL_MS, name: None };
+    Command::Membership(create)
 }
 
 fn admit(secret: &str, key: &str, name: &str, roles: &[Role]) -> Command {
@@ -50,7 +46,7 @@ fn admit(secret: &str, key: &str, name: &str, roles: &[Role]) -> Command {
     }))
 }
 
-fn go(node: u64) -> Command {
+fn remove(node: u64) -> Command {
     Command::Membership(MembershipCommand::RemoveNode { node: NodeId(node) })
 }
 
@@ -105,7 +101,7 @@ fn interrupted_join_resumes_with_new_certificate() {
     assert_eq!(certified(&cluster.ok(admit("t", "k", "n5", &[Role::Server]))), (5, 2));
     assert_eq!(cluster.state.nodes.len(), 5);
     // But not once the node has been removed.
-    cluster.ok(go(5));
+    cluster.ok(remove(5));
     cluster.ok(forget(5));
     refused(&mut cluster, admit("t", "k", "n5", &[Role::Server]), &Refused::TokenUsed);
 }
@@ -217,7 +213,7 @@ fn certificate_is_valid_until_replaced_or_removed() {
     );
     let unknown = cluster.state.peer_status(NodeId(6), CertificateSerial(4));
     assert_eq!(unknown, PeerStatus::Newer, "it joined after this copy of the state");
-    cluster.ok(go(5));
+    cluster.ok(remove(5));
     assert_eq!(peer_status(&cluster, 3), PeerStatus::Member, "it must leave the Raft group first");
     cluster.ok(forget(5));
     assert_eq!([3, 4].map(|serial| peer_status(&cluster, serial)), [PeerStatus::Removed; 2]);
@@ -227,20 +223,20 @@ fn certificate_is_valid_until_replaced_or_removed() {
 #[test]
 fn removal_rejects_last_server_and_busy_host() {
     let mut cluster = joinable();
-    refused(&mut cluster, go(3), &Refused::LastServer { name: "n3".parse().unwrap() });
+    refused(&mut cluster, remove(3), &Refused::LastServer { name: "n3".parse().unwrap() });
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
-    refused(&mut cluster, go(1), &Refused::HostsVms { name: "n1".parse().unwrap(), vms: 2 });
+    refused(&mut cluster, remove(1), &Refused::HostsVms { name: "n1".parse().unwrap(), vms: 2 });
     refused(&mut cluster, forget(5), &Refused::NotLeaving { name: "n5".parse().unwrap() });
-    cluster.ok(go(3));
-    assert_eq!(cluster.ok(go(3)), Outcome::Unchanged);
-    refused(&mut cluster, go(5), &Refused::LastServer { name: "n5".parse().unwrap() });
-    assert_eq!(cluster.apply(go(9)), Err(Rejection::UnknownNode { node: NodeId(9) }));
+    cluster.ok(remove(3));
+    assert_eq!(cluster.ok(remove(3)), Outcome::Unchanged);
+    refused(&mut cluster, remove(5), &Refused::LastServer { name: "n5".parse().unwrap() });
+    assert_eq!(cluster.apply(remove(9)), Err(Rejection::UnknownNode { node: NodeId(9) }));
 }
 
 #[test]
 fn leaving_node_accepts_no_placements() {
     let mut cluster = joinable();
-    cluster.ok(go(2));
+    cluster.ok(remove(2));
     refused(&mut cluster, place("idle", 2, 1), &Refused::Leaving { name: "n2".parse().unwrap() });
     cluster.ok(place("idle", 1, 1));
 }
@@ -252,7 +248,7 @@ fn file_deletion_does_not_wait_for_removed_node() {
         cluster.ok(place("idle", 2, 1));
         cluster.ok(desired("idle", Desired::Stopped));
         cluster.ok(report(2, "idle", 1, VmReport::Stopped));
-        cluster.ok(go(2));
+        cluster.ok(remove(2));
         if !ask_after {
             cluster.ok(discard("idle"));
             assert!(cluster.state.vms.contains_key(&vm("idle")), "its files are there");
@@ -269,7 +265,7 @@ fn file_deletion_does_not_wait_for_removed_node() {
 fn node_id_is_never_reused() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
-    cluster.ok(go(5));
+    cluster.ok(remove(5));
     cluster.ok(forget(5));
     cluster.ok(token("u", &[Role::Server]));
     // The name may be reused.

@@ -4,8 +4,8 @@ use blixard_model::definition::{Definition, OnPartition, VolumeKind};
 
 use super::*;
 use crate::fencing::assignment::{Intent, assignments_of};
-use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, vm, volume};
-use crate::model::{Departure, HealthStatus, Quarantine, Role};
+use crate::fixture::{Cluster, facts, place, register, session, spec, vm, volume};
+use crate::model::{Departure, Quarantine, Role};
 
 const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
 
@@ -18,8 +18,7 @@ fn cluster() -> Cluster {
     cluster.deploy("kept", "a", kept);
     cluster.deploy("db", "b", Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) });
     cluster.ok(place("kept", 2, 1));
-    cluster.ok(place("db", 3, 1));
-    cluster.ok(report(3, "db", 1, running(1, HealthStatus::Healthy)));
+    cluster.start_on("db", 3, 1);
     cluster
 }
 

@@ -1,21 +1,13 @@
 //! The assignments of a host at each point of a VM's lifecycle.
 
 use super::*;
-use crate::fixture::{Cluster, closure, delete, desired, failed, place, report, running, spec, starting, vm};
+use crate::fixture::{
+    Cluster, closure, delete, desired, failed, place, report, run_intent, running, spec, starting, vm,
+};
 use crate::model::{Desired, HealthStatus, VmReport};
 
 fn run(generation: u64, runner: &str, memory_mib: u64) -> Intent {
-    Intent::Run(Box::new(RunIntent {
-        continues: None,
-        expectations: None,
-        generation: GenerationNumber(generation),
-        closure: closure(runner),
-        spec: spec(memory_mib),
-        orders: blixard_model::StartOrders::default(),
-        sources: vec![],
-        volumes: [].into(),
-        network: Attachment::None,
-    }))
+    Intent::Run(Box::new(RunIntent { closure: closure(runner), ..run_intent(generation, spec(memory_mib)) }))
 }
 
 /// Checks the assignment of `web` and the retained generations on host 1, and that host 2 has neither.
@@ -37,8 +29,8 @@ fn vm_is_assigned_until_host_reports_end() {
     check(&cluster, None, &[]);
     cluster.ok(place("web", 1, 1));
     check(&cluster, Some((1, run(1, "a", 100))), &[1]);
-    for said in [starting(1), running(1, HealthStatus::Healthy)] {
-        cluster.ok(report(1, "web", 1, said));
+    for status in [starting(1), running(1, HealthStatus::Healthy)] {
+        cluster.ok(report(1, "web", 1, status));
         check(&cluster, Some((1, run(1, "a", 100))), &[1]);
     }
     cluster.deploy("web", "b", spec(200));
@@ -61,20 +53,14 @@ fn vm_is_assigned_until_host_reports_end() {
 #[test]
 fn previous_host_serves_closure_until_vm_runs_elsewhere() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
-    cluster.deploy("web", "a", spec(100));
-    cluster.ok(place("web", 2, 1));
-    cluster.ok(report(2, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 2, spec(100));
     cluster.ok(report(2, "web", 1, VmReport::Stopped));
     let keeps = |cluster: &Cluster, host| !assignments_of(&cluster.state, NodeId(host)).retained.is_empty();
-    let sources = |cluster: &Cluster, host| {
-        let set = assignments_of(&cluster.state, NodeId(host));
-        let Intent::Run(run) = &set.assignments[&vm("web")].intent else { panic!("it should run") };
-        run.sources.clone()
-    };
+
     // The VM fails to start on the first new host, so that host never becomes a source.
     for (host, epoch) in [(3, 2), (1, 3)] {
         cluster.ok(place("web", host, epoch));
-        assert_eq!(sources(&cluster, host), [NodeId(2)]);
+        assert_eq!(cluster.assigned_run("web", host).sources, [NodeId(2)]);
         assert!(keeps(&cluster, 2) && keeps(&cluster, host));
         if host == 3 {
             cluster.ok(report(host, "web", epoch, failed(1, "no closure")));
@@ -119,12 +105,10 @@ fn sources_list_builder_first_and_exclude_host() {
     let built = |cluster: &mut Cluster, by: Option<NodeId>| {
         let vm = cluster.state.vms.get_mut(&vm("web")).unwrap();
         vm.generations.values_mut().for_each(|generation| generation.builder = by);
-        cluster.ok(place("web", 1, vm_epoch(cluster)));
-        let set = assignments_of(&cluster.state, NodeId(1));
-        let Intent::Run(run) = set.assignments[&crate::fixture::vm("web")].intent.clone() else {
-            panic!("it should run")
-        };
-        cluster.ok(report(1, "web", vm_epoch(cluster) - 1, VmReport::Stopped));
+        let epoch = vm.last_epoch.0 + 1;
+        cluster.ok(place("web", 1, epoch));
+        let run = cluster.assigned_run("web", 1);
+        cluster.ok(report(1, "web", epoch, VmReport::Stopped));
         run.sources
     };
     assert_eq!(built(&mut cluster, Some(NodeId(3))), [NodeId(3), NodeId(2)]);
@@ -133,10 +117,6 @@ fn sources_list_builder_first_and_exclude_host() {
     assert_eq!(built(&mut cluster, None), [NodeId(2)]);
     cluster.state.nodes.get_mut(&NodeId(3)).unwrap().presence = Presence::Lost;
     assert_eq!(built(&mut cluster, Some(NodeId(3))), [NodeId(2), NodeId(3)], "a lost node comes last");
-}
-
-fn vm_epoch(cluster: &Cluster) -> u64 {
-    cluster.vm("web").last_epoch.0 + 1
 }
 
 #[test]

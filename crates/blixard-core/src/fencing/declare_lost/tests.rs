@@ -1,17 +1,12 @@
-use blixard_model::definition::OnPartition;
-
 use super::*;
-use crate::fixture::{Cluster, lost, place, spec, vm};
+use crate::fixture::{Cluster, keep_spec, lost, place, set_eligibility, spec, vm};
 use crate::model::Eligibility;
-use crate::model::command::{Command, FenceCommand};
 
-fn said(cluster: &Cluster, node: u64, answers: Reachability) -> Vec<String> {
-    let all = objections(&cluster.state, NodeId(node), answers);
-    all.iter().map(|one| format!("{}{one}", if one.forbids() { "! " } else { "" })).collect()
-}
-
-fn cordon(node: u64) -> Command {
-    Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility: Eligibility::Cordoned })
+fn shown(cluster: &Cluster, node: u64, reachability: Reachability) -> Vec<String> {
+    let all = objections(&cluster.state, NodeId(node), reachability);
+    all.iter()
+        .map(|objection| format!("{}{objection}", if objection.forbids() { "! " } else { "" }))
+        .collect()
 }
 
 #[test]
@@ -19,23 +14,22 @@ fn unresponsive_host_among_others_has_no_objections() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "web", spec(100));
     cluster.ok(place("web", 1, 1));
-    assert_eq!(said(&cluster, 1, Reachability::Unreachable), [] as [&str; 0]);
+    assert_eq!(shown(&cluster, 1, Reachability::Unreachable), [] as [&str; 0]);
 }
 
 #[test]
 fn reachable_host_is_blocking_objection() {
-    let cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    let against = said(&cluster, 1, Reachability::Reachable);
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     assert_eq!(
-        against,
+        shown(&cluster, 1, Reachability::Reachable),
         [
             "! the host is still reachable, so its VMs would be killed when its lease expires instead of being \
              shut down"
         ]
     );
-    let mut cluster = cluster;
+
     cluster.ok(lost(1));
-    assert_eq!(said(&cluster, 1, Reachability::Reachable), [] as [&str; 0], "it is already lost");
+    assert_eq!(shown(&cluster, 1, Reachability::Reachable), [] as [&str; 0], "it is already lost");
 }
 
 #[test]
@@ -43,12 +37,12 @@ fn only_eligible_host_is_blocking_objection() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "web", spec(100));
     cluster.ok(place("web", 1, 1));
-    cluster.ok(cordon(2));
-    assert_eq!(said(&cluster, 2, Reachability::Unreachable), [] as [&str; 0], "nothing runs there");
-    cluster.ok(cordon(1));
-    assert_eq!(said(&cluster, 2, Reachability::Unreachable), [] as [&str; 0], "nothing runs there");
+    cluster.ok(set_eligibility(2, Eligibility::Cordoned));
+    assert_eq!(shown(&cluster, 2, Reachability::Unreachable), [] as [&str; 0], "nothing runs there");
+    cluster.ok(set_eligibility(1, Eligibility::Cordoned));
+    assert_eq!(shown(&cluster, 2, Reachability::Unreachable), [] as [&str; 0], "nothing runs there");
     assert_eq!(
-        said(&cluster, 1, Reachability::Unreachable),
+        shown(&cluster, 1, Reachability::Unreachable),
         ["! no other host accepts VMs, so the 1 VM of this host would not run until it returns"]
     );
 }
@@ -56,12 +50,10 @@ fn only_eligible_host_is_blocking_objection() {
 #[test]
 fn unfenced_vms_warn_of_running_twice() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    let mut kept = spec(100);
-    kept.placement.on_partition = OnPartition::Keep;
-    cluster.deploy("web", "web", kept);
+    cluster.deploy("web", "web", keep_spec(100));
     cluster.ok(place("web", 1, 1));
     assert_eq!(
-        said(&cluster, 1, Reachability::Unreachable),
+        shown(&cluster, 1, Reachability::Unreachable),
         [
             "! no other host accepts VMs, so the 1 VM of this host would not run until it returns",
             "the host's lease never expires, so its VMs will run twice unless it is powered off",

@@ -7,7 +7,7 @@ use blixard_model::{Epoch, GenerationNumber};
 
 use super::*;
 use crate::fencing::assignment::Attachment;
-use crate::fixture::{closure, running, spec};
+use crate::fixture::{run_intent, running, spec};
 use crate::host::reconcile::Started;
 use crate::model::HealthStatus;
 
@@ -27,17 +27,8 @@ impl Guest {
         let mut spec = spec(100);
         spec.health.deadline_ms = DEADLINE_S * 1000;
         spec.health.units = units.iter().map(ToString::to_string).collect();
-        let run = RunIntent {
-            generation: GenerationNumber(1),
-            closure: closure("a"),
-            spec,
-            orders: blixard_model::StartOrders::default(),
-            sources: Vec::new(),
-            volumes: [].into(),
-            network: Attachment::Cluster { address: [10, 213, 0, 2].into(), range: AddressRange::DEFAULT },
-            continues: None,
-            expectations: None,
-        };
+        let network = Attachment::Cluster { address: [10, 213, 0, 2].into(), range: AddressRange::DEFAULT };
+        let run = RunIntent { network, ..run_intent(1, spec) };
         Self {
             assessor: Assessor::new(&run, memory, BootMillis(0)),
             expected: Expectations::default(),
@@ -87,12 +78,8 @@ impl Guest {
             now: BootMillis(seconds * 1000),
         };
         for port in self.assessor.due_connections(&evidence).iter().map(SocketAddr::port) {
-            let is_open = self
-                .facts
-                .listeners
-                .iter()
-                .flatten()
-                .any(|listener| listener.port() == port && !listener.ip().is_loopback());
+            let mut listeners = self.facts.listeners.iter().flatten();
+            let is_open = listeners.any(|listener| listener.port() == port && !listener.ip().is_loopback());
             self.assessor.record_connection(port, (!is_open).then(|| "refused".to_owned()), &evidence);
             self.connections += 1;
         }
@@ -233,10 +220,8 @@ fn adopted_guest_keeps_its_health() {
     for units in [&["app.service"][..], &[]] {
         let mut guest = Guest::new(units, &adopted);
         guest.expected = Expectations { ports: [80].into(), is_proven: true, ..Expectations::default() };
-        assert_eq!(
-            [0, 500].map(|seconds| guest.crashed(9, Some(1)).at(seconds)),
-            [Round::Passed, Round::Passed]
-        );
+        let rounds = [0, 500].map(|seconds| guest.crashed(9, Some(1)).at(seconds));
+        assert_eq!(rounds, [Round::Passed, Round::Passed]);
     }
 }
 

@@ -3,8 +3,7 @@
 use blixard_model::{Epoch, GenerationNumber};
 
 use super::*;
-use crate::fencing::assignment::RunIntent;
-use crate::fixture::{closure, spec, vm};
+use crate::fixture::{keep_spec, observed_unit, run_intent, spec, vm};
 use crate::host::reconcile::Ended;
 use crate::ports::units::UnitState;
 
@@ -24,16 +23,7 @@ fn holding(lease: &str) -> HostLease {
 
 fn unit(variables: &[(&str, &str)]) -> ObservedUnit {
     let environment = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-    ObservedUnit {
-        vm: vm("web"),
-        epoch: Some(Epoch(1)),
-        generation: Some(GenerationNumber(1)),
-        state: UnitState::Active,
-        last_exit: None,
-        restarts: 0,
-        main_pid: Some(7),
-        environment,
-    }
+    ObservedUnit { environment, ..observed_unit(1, 1, UnitState::Active) }
 }
 
 fn fences(host: &HostLease, unit: ObservedUnit) -> bool {
@@ -114,17 +104,7 @@ fn failures_are_deferred_while_lease_is_expired() {
     let host = holding("a");
     let late = BootMillis(100);
     let ended = |generation| Ended::failed(Epoch(1), GenerationNumber(generation), String::new());
-    let run = || RunIntent {
-        continues: None,
-        expectations: None,
-        generation: GenerationNumber(1),
-        closure: closure("a"),
-        spec: spec(100),
-        orders: blixard_model::StartOrders::default(),
-        sources: Vec::new(),
-        volumes: [].into(),
-        network: crate::fencing::assignment::Attachment::None,
-    };
+    let run = || run_intent(1, spec(100));
     let start = Action::Start { epoch: Epoch(1), run: Box::new(run()) };
     let failed = Action::Stop(StopCause::Ended(ended(1)));
     for action in [&start, &failed, &Action::Probe(Box::new(run()))] {
@@ -138,20 +118,7 @@ fn failures_are_deferred_while_lease_is_expired() {
 #[test]
 fn keep_vm_needs_grant_but_no_watchdog() {
     let mut host = HostLease::default();
-    let mut spec = spec(100);
-    spec.placement.on_partition = blixard_model::definition::OnPartition::Keep;
-    let run = RunIntent {
-        continues: None,
-        expectations: None,
-        generation: GenerationNumber(1),
-        closure: closure("a"),
-        spec,
-        orders: blixard_model::StartOrders::default(),
-        sources: Vec::new(),
-        volumes: [].into(),
-        network: crate::fencing::assignment::Attachment::None,
-    };
-    let start = Action::Start { epoch: Epoch(1), run: Box::new(run) };
+    let start = Action::Start { epoch: Epoch(1), run: Box::new(run_intent(1, keep_spec(100))) };
     assert!(!host.allows(&start, BootMillis(0)));
     host.granted(END, BootMillis(0));
     assert!(host.allows(&start, BootMillis(0)) && !host.allows(&start, BootMillis(100)));

@@ -209,27 +209,24 @@ pub struct ActiveSpell {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use super::*;
+    use crate::fixture::{observed_unit, running};
 
     fn unit(restarts: u32, state: UnitState) -> ObservedUnit {
-        ObservedUnit {
-            vm: "web".parse().unwrap(),
-            epoch: Some(Epoch(1)),
-            generation: Some(GenerationNumber(1)),
-            state,
-            last_exit: None,
-            restarts,
-            main_pid: Some(100 + restarts),
-            environment: BTreeMap::new(),
-        }
+        ObservedUnit { restarts, main_pid: Some(100 + restarts), ..observed_unit(1, 1, state) }
+    }
+
+    /// The memory after the first observation of a running unit, at 10.
+    fn adopted() -> VmMemory {
+        let mut memory = VmMemory::default();
+        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        memory
     }
 
     #[test]
     fn running_unit_is_adopted_at_first_observation() {
-        let mut memory = VmMemory::default();
-        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        let mut memory = adopted();
         memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(20));
         assert_eq!(memory.running.unwrap().at, BootMillis(10));
         assert_eq!(memory.active.unwrap().since, BootMillis(10));
@@ -238,8 +235,7 @@ mod tests {
 
     #[test]
     fn hypervisor_restart_resets_uptime_and_checks() {
-        let mut memory = VmMemory::default();
-        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        let mut memory = adopted();
         memory.checks = Checks::Passed;
         memory.observe(Some(&unit(1, UnitState::Active)), BootMillis(20));
         assert_eq!(memory.active.unwrap().since, BootMillis(20));
@@ -250,13 +246,10 @@ mod tests {
 
     #[test]
     fn health_deadline_restarts_only_after_being_healthy() {
-        let mut memory = VmMemory::default();
-        let acknowledge = |memory: &mut VmMemory, health| {
-            let report = VmReport::Running { generation: GenerationNumber(1), health };
-            memory.acknowledged = Some((Epoch(1), report));
-        };
+        let mut memory = adopted();
+        let acknowledge =
+            |memory: &mut VmMemory, health| memory.acknowledged = Some((Epoch(1), running(1, health)));
         let since = |memory: &VmMemory| memory.running.unwrap().at;
-        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
         acknowledge(&mut memory, HealthStatus::Healthy);
         memory.observe(Some(&unit(0, UnitState::Activating)), BootMillis(500_000));
         memory.observe(Some(&unit(1, UnitState::Active)), BootMillis(500_100));
@@ -268,8 +261,7 @@ mod tests {
 
     #[test]
     fn rebooted_unhealthy_guest_gets_full_deadline() {
-        let mut memory = VmMemory::default();
-        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        let mut memory = adopted();
         memory.checks = Checks::Unhealthy { reason: String::new(), since: BootMillis(20), was_healthy: true };
         memory.observe(Some(&unit(1, UnitState::Active)), BootMillis(500_000));
         assert_eq!(memory.running.unwrap().at, BootMillis(500_000));
@@ -277,8 +269,7 @@ mod tests {
 
     #[test]
     fn vanished_unit_stays_started_but_not_active() {
-        let mut memory = VmMemory::default();
-        memory.observe(Some(&unit(0, UnitState::Active)), BootMillis(10));
+        let mut memory = adopted();
         memory.observe(None, BootMillis(20));
         assert!(memory.running.is_some() && memory.active.is_none());
     }

@@ -14,43 +14,26 @@ mod unreadable;
 mod volumes;
 
 use super::*;
-use crate::fixture::{closure, failed, running, spec, starting, vm};
+use crate::fixture::{closure, failed, observed_unit as unit, run_intent, running, spec, starting, vm};
 use crate::model::HealthStatus;
 use crate::ports::units::UnitState;
 use crate::vm::state::exit::ProcessExit;
 
+const STOP_REQUESTED: &str = "make sure that 0 at 1 has ended: stopped on request";
+
 /// An assignment to run this generation.
 fn run(epoch: u64, generation: u64) -> Assignment {
-    let (generation, sources) = (GenerationNumber(generation), vec![]);
-    let run = RunIntent {
-        continues: None,
-        expectations: None,
-        generation,
-        closure: closure("a"),
-        spec: spec(100),
-        orders: blixard_model::StartOrders::default(),
-        sources,
-        volumes: [].into(),
-        network: crate::fencing::assignment::Attachment::None,
-    };
+    run_with(epoch, generation, |_| {})
+}
+
+fn run_with(epoch: u64, generation: u64, change: impl FnOnce(&mut RunIntent)) -> Assignment {
+    let mut run = run_intent(generation, spec(100));
+    change(&mut run);
     Assignment { epoch: Epoch(epoch), intent: Intent::Run(Box::new(run)) }
 }
 
 fn stop(epoch: u64) -> Assignment {
     Assignment { epoch: Epoch(epoch), intent: Intent::Stop }
-}
-
-fn unit(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
-    ObservedUnit {
-        vm: vm("web"),
-        epoch: Some(Epoch(epoch)),
-        generation: Some(GenerationNumber(generation)),
-        state,
-        last_exit: None,
-        restarts: 0,
-        main_pid: Some(100),
-        environment: BTreeMap::new(),
-    }
 }
 
 fn active(epoch: u64, generation: u64) -> ObservedUnit {
@@ -75,6 +58,11 @@ fn started(epoch: u64, generation: u64) -> VmMemory {
 fn ended(epoch: u64, generation: u64) -> VmMemory {
     let (epoch, generation) = (Epoch(epoch), GenerationNumber(generation));
     VmMemory { ended: Some(Ended::failed(epoch, generation, "boom".to_owned())), ..nothing() }
+}
+
+fn prepared(epoch: u64, generation: u64, outcome: Option<PrefetchOutcome>) -> VmMemory {
+    let prefetch = Prefetch { epoch: Epoch(epoch), generation: GenerationNumber(generation), outcome };
+    VmMemory { prefetch: Some(prefetch), ..nothing() }
 }
 
 fn acknowledged(memory: VmMemory, epoch: u64, report: VmReport) -> VmMemory {
@@ -126,11 +114,8 @@ fn shown(plan: &HostPlan) -> String {
     let actions = plan.actions.values().map(|action| match action {
         Action::Fetch { epoch, run } => format!("fetch {} at {epoch}", run.generation),
         Action::Prefetch { epoch, wanted, fetch } => {
-            format!(
-                "{} {} at {epoch} beside what runs",
-                if *fetch { "fetch" } else { "root" },
-                wanted.generation
-            )
+            let verb = if *fetch { "fetch" } else { "root" };
+            format!("{verb} {} at {epoch} beside what runs", wanted.generation)
         }
         Action::Switch { record, .. } => {
             format!("switch to {} as number {}", record.generation, record.number)
@@ -191,8 +176,8 @@ fn unassigned_unit_is_stopped_without_report() {
 #[test]
 fn start_is_reported_before_it_happens() {
     let check = |epoch, generation, memory: VmMemory| {
-        let said = format!("report at {epoch}: starting {generation}");
-        check(Some(run(epoch, generation)), None, memory.clone(), &said);
+        let reported = format!("report at {epoch}: starting {generation}");
+        check(Some(run(epoch, generation)), None, memory.clone(), &reported);
         let announced = acknowledged(memory, epoch, starting(generation));
         let start = format!("start {generation} at {epoch}");
         super::tests::check(Some(run(epoch, generation)), None, announced, &start);
@@ -229,13 +214,12 @@ fn unit_of_ended_epoch_is_stopped() {
 
 #[test]
 fn stop_completes_before_it_is_reported() {
-    let told = "make sure that 0 at 1 has ended: stopped on request";
     for state in [UnitState::Activating, UnitState::Active, UnitState::Deactivating, gone()] {
-        check(Some(stop(1)), Some(unit(1, 1, state)), started(1, 1), told);
+        check(Some(stop(1)), Some(unit(1, 1, state)), started(1, 1), STOP_REQUESTED);
     }
     // Also without a unit, because the daemon may have restarted during a stop.
-    check(Some(stop(1)), None, nothing(), told);
-    check(Some(stop(2)), Some(active(1, 1)), ended(1, 0), &told.replace("at 1", "at 2"));
+    check(Some(stop(1)), None, nothing(), STOP_REQUESTED);
+    check(Some(stop(2)), Some(active(1, 1)), ended(1, 0), &STOP_REQUESTED.replace("at 1", "at 2"));
     check(Some(stop(1)), None, ended(1, 0), "report at 1: stopped");
     check(Some(stop(1)), None, ended(1, 1), "report at 1: stopped");
     check(Some(stop(1)), None, acknowledged(ended(1, 0), 1, VmReport::Stopped), "wait");
@@ -285,11 +269,11 @@ fn only_unacknowledged_reports_are_sent() {
     let assigned = || Some(run(1, 1));
     let seen = || Some(active(1, 1));
     check(assigned(), seen(), known(1, pending.clone()), "wait until 120000");
-    let said = "report at 1: running 1, pending";
-    check(assigned(), seen(), known(0, pending), said);
-    check(assigned(), seen(), known(1, starting(1)), said);
-    check(assigned(), seen(), known(1, running(2, HealthStatus::Pending)), said);
-    check(assigned(), seen(), known(1, running(1, HealthStatus::Healthy)), said);
+    let reported = "report at 1: running 1, pending";
+    check(assigned(), seen(), known(0, pending), reported);
+    check(assigned(), seen(), known(1, starting(1)), reported);
+    check(assigned(), seen(), known(1, running(2, HealthStatus::Pending)), reported);
+    check(assigned(), seen(), known(1, running(1, HealthStatus::Healthy)), reported);
 }
 
 #[test]

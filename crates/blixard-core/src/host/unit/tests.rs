@@ -2,39 +2,29 @@
 
 use blixard_model::definition::{Lan, Network, NetworkMode};
 use blixard_model::network::AddressRange;
-use blixard_model::{GenerationNumber, Manifest, PathRecord, Sha256Hash, StorePath};
 
 use super::*;
 use crate::fencing::assignment::Attachment;
+use crate::fixture::{closure, observed_unit, run_intent, vm};
 use crate::ports::units::{Credential, UnitState};
 
 fn intent(spec: Definition) -> RunIntent {
-    let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner".parse().unwrap();
-    let nar_hash = Sha256Hash::of(b"runner");
-    let record = PathRecord { path: root.clone(), nar_hash, nar_size: 1, references: [].into() };
-    let closure = Manifest::new(root, vec![record]).unwrap().closure_ref().unwrap();
-    RunIntent {
-        continues: None,
-        expectations: None,
-        generation: GenerationNumber(3),
-        closure,
-        spec,
-        orders: blixard_model::StartOrders::default(),
-        sources: vec![],
-        volumes: [].into(),
-        network: Attachment::None,
-    }
+    RunIntent { closure: closure("runner"), ..run_intent(3, spec) }
+}
+
+/// The unit of a VM at epoch 2 on a host without a lease.
+fn unit_of(name: &str, spec: Definition) -> TransientUnit {
+    run_unit(&vm(name), Epoch(2), &intent(spec), &HostLayout::default(), None)
+}
+
+fn observed(name: &str, unit: TransientUnit) -> ObservedUnit {
+    let active = observed_unit(2, 3, UnitState::Active);
+    ObservedUnit { vm: vm(name), main_pid: Some(41), environment: unit.environment, ..active }
 }
 
 #[test]
 fn unit_uses_tenant_slice_and_records_placement() {
-    let unit = run_unit(
-        &"a-b/web".parse().unwrap(),
-        Epoch(2),
-        &intent(Definition::minimal(1, 128)),
-        &HostLayout::default(),
-        None,
-    );
+    let unit = unit_of("a-b/web", Definition::minimal(1, 128));
     insta::assert_debug_snapshot!(unit, @r#"
     TransientUnit {
         name: RunUnitName(
@@ -91,7 +81,7 @@ fn unit_uses_tenant_slice_and_records_placement() {
 fn credentials_come_from_tenant_directory() {
     let mut spec = Definition::minimal(1, 128);
     spec.credentials = [("key".to_owned(), "web/key".to_owned())].into();
-    let unit = run_unit(&"shop/web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+    let unit = unit_of("shop/web", spec);
     let file = "/etc/blixard/credentials/shop/web/key".to_owned();
     assert_eq!(unit.credentials, [Credential { name: "key".to_owned(), file }]);
     assert_eq!(unit.environment.get(ENV_CREDENTIALS_DIR).unwrap(), "/run/blixard-credentials");
@@ -101,15 +91,14 @@ fn credentials_come_from_tenant_directory() {
 fn unit_records_guest_agent() {
     let mut spec = Definition::minimal(1, 128);
     spec.agent = Some("vsock:notify.vsock".parse().unwrap());
-    let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+    let unit = unit_of("web", spec);
     assert_eq!(unit.environment.get(ENV_AGENT).unwrap(), "vsock:notify.vsock");
 }
 
 #[test]
 fn unit_records_identity_values() {
     let spec = Definition { identity: Some(Identity::default()), ..Definition::minimal(1, 128) };
-    let vm = "shop/web".parse().unwrap();
-    let unit = run_unit(&vm, Epoch(1), &intent(spec), &HostLayout::default(), None);
+    let unit = unit_of("shop/web", spec);
     let expected = "system.hostname=web system.machine_id=9a74b79870f34406ab4a4aaaa2145d64";
     assert_eq!(unit.environment.get(ENV_IDENTITY).unwrap(), expected);
 }
@@ -138,19 +127,8 @@ fn unit_environment_describes_graceful_stop() {
     let mut spec = Definition::minimal(1, 128);
     spec.can_shutdown = true;
     spec.stop_timeout_ms = Some(7000);
-    let (vm, layout): (VmId, _) = ("a-b/web".parse().unwrap(), HostLayout::default());
-    let unit = run_unit(&vm, Epoch(2), &intent(spec.clone()), &layout, None);
-    let observed = |unit: TransientUnit| ObservedUnit {
-        vm: vm.clone(),
-        epoch: Some(Epoch(2)),
-        generation: Some(GenerationNumber(3)),
-        state: UnitState::Active,
-        last_exit: None,
-        restarts: 0,
-        main_pid: Some(41),
-        environment: unit.environment,
-    };
-    let ask = graceful_stop(&observed(unit.clone())).unwrap();
+    let unit = unit_of("a-b/web", spec.clone());
+    let ask = graceful_stop(&observed("a-b/web", unit.clone())).unwrap();
     assert_eq!(ask.program, "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-runner/bin/microvm-shutdown");
     assert_eq!((ask.run, ask.name.as_str()), (unit.name, r"blixard-vm-a\x2db-web-stop.service"));
     assert_eq!((ask.slice, ask.timeout_ms, ask.main_pid), (unit.slice, 7000, 41));
@@ -160,7 +138,7 @@ fn unit_environment_describes_graceful_stop() {
     expected.insert("MAINPID".to_owned(), "41".to_owned());
     assert_eq!(ask.environment, expected);
     spec.can_shutdown = false;
-    assert_eq!(graceful_stop(&observed(run_unit(&vm, Epoch(2), &intent(spec), &layout, None))), None);
+    assert_eq!(graceful_stop(&observed("a-b/web", unit_of("a-b/web", spec))), None);
 }
 
 #[test]
@@ -168,19 +146,9 @@ fn graceful_stop_uses_recorded_account() {
     let mut spec = Definition::minimal(1, 128);
     let account = Account { user: "microvm".to_owned(), group: "kvm".to_owned() };
     (spec.can_shutdown, spec.account) = (true, Some(account.clone()));
-    let vm: VmId = "web".parse().unwrap();
-    let unit = run_unit(&vm, Epoch(2), &intent(spec), &HostLayout::default(), None);
+    let unit = unit_of("web", spec);
     assert_eq!(unit.account, Some(account.clone()));
-    let mut observed = ObservedUnit {
-        vm,
-        epoch: Some(Epoch(2)),
-        generation: Some(GenerationNumber(3)),
-        state: UnitState::Active,
-        last_exit: None,
-        restarts: 0,
-        main_pid: Some(41),
-        environment: unit.environment,
-    };
+    let mut observed = observed("web", unit);
     assert_eq!(graceful_stop(&observed).unwrap().account, Some(account));
     // Skipping the graceful stop is better than running it as root.
     observed.environment.insert(ENV_ACCOUNT.to_owned(), "nonsense".to_owned());
@@ -219,7 +187,7 @@ fn taps_use_own_or_default_bridge_and_account() {
 fn keep_vm_runs_outside_fenced_slice() {
     let mut spec = Definition::minimal(1, 128);
     spec.placement.on_partition = OnPartition::Keep;
-    let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
+    let unit = unit_of("web", spec);
     assert_eq!(unit.slice, "blixardkeep-default.slice");
 }
 
@@ -233,6 +201,13 @@ const ON_LAN: Attachment = Attachment::Lan { mac: [2, 0, 0, 0, 0, 1] };
 
 fn networked(mode: NetworkMode) -> Definition {
     Definition { network: Some(Network { mode, ..Network::default() }), ..Definition::minimal(1, 128) }
+}
+
+fn with_dmz() -> Definition {
+    let mut spec = networked(NetworkMode::Lan);
+    let dmz = Lan { mac: Some("02:00:00:00:00:02".to_owned()) };
+    spec.network.as_mut().unwrap().lans.insert("dmz".to_owned(), dmz);
+    spec
 }
 
 /// The commands that create the namespace of `shop/web`, one per line, or the error.
@@ -258,27 +233,16 @@ fn guest_on_the_lan_can_send_only_from_its_mac_address() {
 #[test]
 fn missing_lan_names_the_hosts_setting() {
     let layout = HostLayout::default();
-    let mut spec = networked(NetworkMode::Lan);
-    assert!(namespace_setup(&spec, ON_LAN, None, &layout).contains("does not set `network.lan` to"));
-    spec.network
-        .as_mut()
-        .unwrap()
-        .lans
-        .insert("dmz".to_owned(), Lan { mac: Some("02:00:00:00:00:02".to_owned()) });
-    assert!(
-        namespace_setup(&spec, ON_LAN, Some("eth0"), &layout).contains("does not set `network.lans.dmz` to")
-    );
+    let setup = namespace_setup(&networked(NetworkMode::Lan), ON_LAN, None, &layout);
+    assert!(setup.contains("does not set `network.lan` to"));
+    let setup = namespace_setup(&with_dmz(), ON_LAN, Some("eth0"), &layout);
+    assert!(setup.contains("does not set `network.lans.dmz` to"));
 }
 
 #[test]
 fn isolated_guest_has_its_taps_but_joins_no_lan() {
     let layout = HostLayout { lans: [("dmz".to_owned(), "eth1".to_owned())].into(), ..HostLayout::default() };
-    let mut spec = networked(NetworkMode::Lan);
-    spec.network
-        .as_mut()
-        .unwrap()
-        .lans
-        .insert("dmz".to_owned(), Lan { mac: Some("02:00:00:00:00:02".to_owned()) });
+    let mut spec = with_dmz();
     let setup = namespace_setup(&spec, ON_LAN, Some("eth0"), &layout);
     assert!(setup.contains("ip link add link eth1 name outer0 address 02:00:00:00:00:02"), "{setup}");
     spec.isolated = true;

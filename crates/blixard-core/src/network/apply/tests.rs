@@ -8,17 +8,17 @@ use std::net::Ipv4Addr;
 
 use blixard_model::definition::{CheckTarget, Identity, Network, NetworkMode, Port, Protocol};
 use blixard_model::network::{DNS_PORT, TUNNEL_PORT};
-use blixard_model::{ClusterId, Definition, Incarnation};
+use blixard_model::{ClusterId, Definition};
 
 use super::*;
 use crate::cluster::state::version::StateMachineVersion;
 use crate::fencing::assignment::{Attachment, Intent, assignments_of};
 use crate::fixture::{
-    Cluster, back, definition, delete, deploy, deploy_replicas, desired, discard, facts, lost, place,
-    register, report, restart, running, session, spec, vm,
+    Cluster, back, begin_incarnation, definition, delete, deploy, deploy_replicas, desired, discard, facts,
+    lost, place, register, report, restart, running, session, spec, vm,
 };
 use crate::model::command::{Command, FenceCommand, MembershipCommand, RolloutCommand};
-use crate::model::{Desired, HealthStatus, VmReport};
+use crate::model::{Desired, HealthStatus, NodeFacts, VmReport};
 use crate::network::map::{MapChange, MapTracker, NetworkMap};
 
 /// A cluster whose tracker and a host's copy of the map are compared with the state after every command.
@@ -98,9 +98,7 @@ impl Tracked {
     }
 
     fn attachment(&self, name: &str, node: u64) -> Attachment {
-        let set = assignments_of(&self.cluster.state, NodeId(node));
-        let Intent::Run(run) = &set.assignments[&vm(name)].intent else { panic!("{name} must not run") };
-        run.network
+        self.cluster.assigned_run(name, node).network
     }
 }
 
@@ -131,6 +129,10 @@ fn key(digit: &str) -> String {
 
 fn announce(node: u64, key: String, port: u16) -> Command {
     Command::Network(NetworkCommand::AnnounceTunnel { node: NodeId(node), key, port })
+}
+
+fn node_report(node: u64, report: NodeReport) -> Command {
+    Command::Network(NetworkCommand::Report { node: NodeId(node), report })
 }
 
 const fn ip(last: u8) -> Ipv4Addr {
@@ -280,9 +282,7 @@ fn network_commands_need_version_9() {
 #[test]
 fn network_keys_need_upgraded_host() {
     let mut net = Tracked::new();
-    let mut old = facts(4096);
-    old.machine_version = StateMachineVersion::V1;
-    net.ok(session(1, 1, old));
+    net.ok(session(1, 1, NodeFacts { machine_version: StateMachineVersion::V1, ..facts(4096) }));
     net.ok(add("web", networked()));
     assert_matches!(net.apply(place("web", 1, 1)), Err(Rejection::Unfit { .. }));
 }
@@ -374,8 +374,7 @@ fn restored_and_recovered_state_keeps_addresses() {
     net.start("web", 1, 1);
     let before = net.cluster.state.network.clone();
     net.cluster.state = serde_json::from_slice(&serde_json::to_vec(&net.cluster.state).unwrap()).unwrap();
-    let (incarnation, survivor) = (Incarnation(2), Some(NodeId(9)));
-    net.ok(Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor }));
+    net.ok(begin_incarnation(2, Some(9)));
     assert_eq!(net.cluster.state.network, before);
 }
 

@@ -5,12 +5,13 @@ mod standby;
 
 use std::assert_matches;
 
-use blixard_model::definition::{Constraint, ConstraintOperator, VolumeKind};
+use blixard_model::definition::{ConstraintOperator, VolumeKind};
 use blixard_model::{Definition, GenerationNumber, NodeId};
 
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{
-    Cluster, definition, deploy, desired, facts, place, report, running, session, spec, starting, vm, volume,
+    Cluster, constraint, definition, deploy, desired, facts, place, report, running, session, spec, starting,
+    vm, volume,
 };
 use crate::model::command::Command;
 use crate::model::rejection::Rejection;
@@ -26,17 +27,14 @@ fn cluster() -> Cluster {
         cluster.ok(session(node, 1, facts));
     }
     for name in ["web", "db"] {
-        cluster.deploy(name, "a", spec(100));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running(name, 1, spec(100));
     }
     cluster
 }
 
 fn in_zone(zone: &str) -> Definition {
     let mut spec = spec(100);
-    let (label, values) = ("zone".to_owned(), vec![zone.to_owned()]);
-    spec.placement.constraints = vec![Constraint { label, operator: ConstraintOperator::In, values }];
+    spec.placement.constraints = vec![constraint("zone", ConstraintOperator::In, &[zone])];
     spec
 }
 
@@ -49,7 +47,7 @@ fn next(spec: Definition) -> Command {
 }
 
 /// The generation assigned to host 1, or `None` if it must stop the VM.
-fn told(cluster: &Cluster) -> Option<u64> {
+fn assigned_generation(cluster: &Cluster) -> Option<u64> {
     match &assignments_of(&cluster.state, NodeId(1)).assignments[&vm("web")].intent {
         Intent::Run(run) => Some(run.generation.0),
         Intent::Receive(_) | Intent::Stop | Intent::Kill | Intent::Unreadable(_) => None,
@@ -57,7 +55,7 @@ fn told(cluster: &Cluster) -> Option<u64> {
 }
 
 fn placed(cluster: &Cluster) -> Vec<NodeId> {
-    plan(&cluster.state, cluster.at).placements.iter().map(|one| one.node).collect()
+    plan(&cluster.state, cluster.at).placements.iter().map(|placement| placement.node).collect()
 }
 
 #[test]
@@ -85,12 +83,12 @@ fn unplaceable_generation_is_rejected_while_vm_runs() {
         let mut cluster = cluster();
         let refused = cluster.apply(next(wants.clone())).unwrap_err();
         assert_matches!(refused, Rejection::NoPlace { .. }, "{refused}");
-        let told_why = format!(
+        let message = format!(
             "VM default/web was not updated, because its new generation cannot be placed: no eligible \
              node: {lacks}"
         );
-        assert_eq!(refused.to_string(), told_why);
-        assert_eq!(told(&cluster), Some(1));
+        assert_eq!(refused.to_string(), message);
+        assert_eq!(assigned_generation(&cluster), Some(1));
         // A stopped VM loses nothing by waiting.
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(report(1, "web", 1, VmReport::Stopped));
@@ -105,11 +103,11 @@ fn vm_moves_when_host_cannot_run_new_generation() {
     for wants in [in_zone("b"), spec(950)] {
         let mut cluster = cluster();
         cluster.ok(next(wants));
-        assert_eq!(told(&cluster), None);
+        assert_eq!(assigned_generation(&cluster), None);
         // A stop and start before it has left does not cancel the move.
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(desired("web", Desired::Running));
-        assert_eq!(told(&cluster), None);
+        assert_eq!(assigned_generation(&cluster), None);
         cluster.ok(report(1, "web", 1, VmReport::Stopped));
         assert_eq!(placed(&cluster), [NodeId(2)]);
     }
@@ -124,7 +122,7 @@ fn leaving_vms_do_not_share_destination_capacity() {
         deploy(vec![definition("web", "b", spec.clone()), definition("db", "b", spec)])
     };
     let refused = cluster.apply(both(600)).unwrap_err();
-    assert_matches!(&refused, Rejection::NoPlace { vm: of, .. } if *of == vm("db"), "{refused}");
+    assert_matches!(&refused, Rejection::NoPlace { vm: id, .. } if *id == vm("db"), "{refused}");
     cluster.ok(both(500));
 }
 
@@ -134,7 +132,7 @@ fn host_that_already_mismatched_causes_no_move() {
     cluster.ok(next(in_zone("a")));
     cluster.ok(session(1, 2, facts(1000)));
     cluster.ok(deploy(vec![definition("web", "c", in_zone("a"))]));
-    assert_eq!(told(&cluster), Some(3));
+    assert_eq!(assigned_generation(&cluster), Some(3));
 }
 
 #[test]
@@ -145,8 +143,7 @@ fn no_rollback_to_generation_unfit_for_host() {
     cluster.ok(next(in_zone("b")));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     cluster.ok(place("web", 2, 2));
-    let reason = "no answer".to_owned();
-    cluster.ok(report(2, "web", 2, running(3, HealthStatus::Unhealthy { reason: reason.into() })));
+    cluster.ok(report(2, "web", 2, running(3, HealthStatus::Unhealthy { reason: "no answer".into() })));
     assert_eq!(cluster.vm("web").target.0, 3);
 }
 
@@ -173,9 +170,7 @@ fn capacity_is_freed_when_smaller_generation_starts() {
 fn vm_restarting_for_new_volume_keeps_capacity() {
     for other in [spec(400), with_volume(500, VolumeKind::Local)] {
         let mut cluster = cluster();
-        cluster.deploy("files", "a", with_volume(100, VolumeKind::Local));
-        cluster.ok(place("files", 1, 1));
-        cluster.ok(report(1, "files", 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running("files", 1, with_volume(100, VolumeKind::Local));
         let mut wants = with_volume(100, VolumeKind::Local);
         wants.disks.push(volume("more", 500, VolumeKind::Local));
         wants.resources.memory_mib = 500;
@@ -200,9 +195,7 @@ fn pinned_vm_is_placed_before_movable_vm() {
     for wants in [&mut tied, &mut free] {
         wants.resources = spec(600).resources;
     }
-    cluster.deploy("files", "a", tied);
-    cluster.ok(place("files", 1, 1));
-    cluster.ok(report(1, "files", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("files", 1, tied);
     // This VM has waited longer, and sorts first by name.
     cluster.deploy("earlier", "a", free);
     assert_eq!(placed(&cluster), []);
@@ -210,7 +203,7 @@ fn pinned_vm_is_placed_before_movable_vm() {
     cluster.ok(report(1, "files", 1, VmReport::Stopped));
     cluster.ok(desired("files", Desired::Running));
     let placements = plan(&cluster.state, cluster.at).placements;
-    assert_eq!(placements.iter().map(|one| one.vm.clone()).collect::<Vec<_>>(), [vm("files")]);
+    assert_eq!(placements.iter().map(|placement| placement.vm.clone()).collect::<Vec<_>>(), [vm("files")]);
 }
 
 #[test]
@@ -222,8 +215,7 @@ fn memory_growth_ignores_overcommitted_disk() {
     };
     let next = |runner, spec| deploy(vec![definition("files", runner, spec)]);
     cluster.ok(next("a", wants(100, 600)));
-    cluster.ok(place("files", 1, 1));
-    cluster.ok(report(1, "files", 1, running(1, HealthStatus::Healthy)));
+    cluster.start_on("files", 1, 1);
     cluster.ok(session(1, 1, NodeFacts { disk_mib: Some(500), ..facts(1000) }));
     cluster.ok(next("b", wants(200, 600)));
     assert_eq!(cluster.vm("files").restart, Restart::No);
@@ -243,9 +235,7 @@ fn new_volumes_of_two_vms_are_counted_together() {
         spec
     };
     for name in ["files", "mail"] {
-        cluster.deploy(name, "a", with_volume(100, VolumeKind::Local));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running(name, 1, with_volume(100, VolumeKind::Local));
     }
     let both =
         |size_mib| deploy(["files", "mail"].map(|name| definition(name, "b", with_more(size_mib))).into());

@@ -4,14 +4,10 @@ use std::assert_matches;
 use std::fmt::Write as _;
 
 use super::*;
-use crate::fixture::{Cluster, desired, failed, place, report, running, spec, vm};
+use crate::fixture::{Cluster, desired, failed, place, report, running, set_eligibility, spec, vm};
 use crate::model::command::{Command, FenceCommand};
 use crate::model::{Desired, HealthStatus, VmReport};
 use crate::scheduler;
-
-fn eligibility(node: u64, eligibility: Eligibility) -> Command {
-    Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })
-}
 
 fn draining(max_parallel: u32, deadline: Option<u64>) -> Eligibility {
     Eligibility::Draining { max_parallel, deadline: deadline.map(UnixMillis) }
@@ -59,11 +55,9 @@ fn shown_now(cluster: &Cluster, now: u64) -> String {
 fn cluster(max_parallel: u32, deadline: Option<u64>) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 200), (3, 100)]);
     for name in ["a", "b", "c"] {
-        cluster.deploy(name, "a", spec(100));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running(name, 1, spec(100));
     }
-    cluster.ok(eligibility(1, draining(max_parallel, deadline)));
+    cluster.ok(set_eligibility(1, draining(max_parallel, deadline)));
     cluster
 }
 
@@ -74,11 +68,9 @@ fn lead(cluster: &mut Cluster) -> Vec<(String, u64)> {
         cluster.ok(Command::MoveVm { vm, epoch });
     }
     let placements = scheduler::plan(&cluster.state, UnixMillis(u64::MAX)).placements;
-    let mut placed = Vec::new();
-    for one in placements {
-        cluster.ok(place(&one.vm.to_string(), one.node.0, one.epoch.0));
-        placed.push((one.vm.name().to_string(), one.node.0));
-    }
+    let placed =
+        placements.iter().map(|placement| (placement.vm.name().to_string(), placement.node.0)).collect();
+    cluster.place_all(placements);
     placed
 }
 
@@ -133,11 +125,10 @@ fn failed_vm_pauses_drain_until_stopped() {
 fn returned_vm_does_not_count_as_moving() {
     let mut cluster = cluster(1, None);
     lead(&mut cluster);
-    cluster.ok(eligibility(1, Eligibility::Open));
+    cluster.ok(set_eligibility(1, Eligibility::Open));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
-    cluster.ok(place("a", 1, 2));
-    cluster.ok(report(1, "a", 2, running(1, HealthStatus::Healthy)));
-    cluster.ok(eligibility(1, draining(1, None)));
+    cluster.start_on("a", 1, 2);
+    cluster.ok(set_eligibility(1, draining(1, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 2
     default/b stays: the drain is waiting for default/a to move and become healthy
@@ -149,10 +140,9 @@ fn returned_vm_does_not_count_as_moving() {
 fn vm_without_destination_stays_until_deadline() {
     let mut cluster = cluster(9, Some(5000));
     cluster.deploy("d", "a", spec(100));
-    cluster
-        .ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility: Eligibility::Open }));
+    cluster.ok(set_eligibility(1, Eligibility::Open));
     cluster.ok(place("d", 1, 1));
-    cluster.ok(eligibility(1, draining(9, Some(5000))));
+    cluster.ok(set_eligibility(1, draining(9, Some(5000))));
     insta::assert_snapshot!(shown(&cluster, 4999), @"
     default/a leaves at 1
     default/b leaves at 1
@@ -178,13 +168,13 @@ fn moving_vms_keep_their_reserved_capacity() {
     default/b stays: the VM is stopping
     default/c stays: the drain is waiting for default/a, default/b to move and become healthy
     ");
-    cluster.ok(eligibility(1, draining(3, None)));
+    cluster.ok(set_eligibility(1, draining(3, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/c leaves at 1
     default/b stays: the VM is stopping
     ");
     // With one host fewer, the moving VMs take the remaining capacity.
-    cluster.ok(eligibility(2, Eligibility::Cordoned));
+    cluster.ok(set_eligibility(2, Eligibility::Cordoned));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b stays: the VM is stopping
     default/c stays: no eligible node: n1: the host accepts no new VMs; n2: the host accepts no new VMs; n3: the VM needs 100 MiB of memory, but the host has 0 free
@@ -194,13 +184,13 @@ fn moving_vms_keep_their_reserved_capacity() {
 #[test]
 fn move_applies_to_one_epoch_only() {
     let mut cluster = cluster(1, None);
-    let of = |epoch| Command::MoveVm { vm: vm("a"), epoch: Epoch(epoch) };
-    assert!(cluster.apply(of(2)).is_err());
-    cluster.ok(of(1));
+    let move_at = |epoch| Command::MoveVm { vm: vm("a"), epoch: Epoch(epoch) };
+    assert!(cluster.apply(move_at(2)).is_err());
+    cluster.ok(move_at(1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
-    assert!(cluster.apply(of(1)).is_err(), "it is on no host");
+    assert!(cluster.apply(move_at(1)).is_err(), "it is on no host");
     lead(&mut cluster);
-    assert!(cluster.apply(of(1)).is_err(), "it is elsewhere, an epoch later");
+    assert!(cluster.apply(move_at(1)).is_err(), "it is elsewhere, an epoch later");
     cluster.ok(desired("b", Desired::Stopped));
     assert!(cluster.apply(Command::MoveVm { vm: vm("b"), epoch: Epoch(1) }).is_err());
 }
@@ -208,7 +198,7 @@ fn move_applies_to_one_epoch_only() {
 #[test]
 fn plan_is_empty_without_draining_host() {
     let mut cluster = cluster(1, None);
-    cluster.ok(eligibility(1, Eligibility::Cordoned));
+    cluster.ok(set_eligibility(1, Eligibility::Cordoned));
     assert_eq!(plan(&cluster.state, UnixMillis(u64::MAX)), DrainPlan::default());
 }
 
@@ -216,11 +206,9 @@ fn plan_is_empty_without_draining_host() {
 fn capacity_for_stopping_vm_is_not_reused() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 100)]);
     for name in ["a", "b"] {
-        cluster.deploy(name, "a", spec(100));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running(name, 1, spec(100));
     }
-    cluster.ok(eligibility(1, draining(2, None)));
+    cluster.ok(set_eligibility(1, draining(2, None)));
     copy_all(&mut cluster);
     assert_eq!(plan(&cluster.state, UnixMillis(0)).moves, [(vm("a"), Epoch(1))]);
     cluster.ok(Command::MoveVm { vm: vm("a"), epoch: Epoch(1) });
@@ -245,10 +233,8 @@ fn drain_deadline_uses_leader_clock() {
 #[test]
 fn vm_leaves_after_prefetch_or_deadline() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("a", "a", spec(100));
-    cluster.ok(place("a", 1, 1));
-    cluster.ok(report(1, "a", 1, running(1, HealthStatus::Healthy)));
-    cluster.ok(eligibility(1, draining(1, Some(5000))));
+    cluster.deploy_running("a", 1, spec(100));
+    cluster.ok(set_eligibility(1, draining(1, Some(5000))));
     insta::assert_snapshot!(shown_now(&cluster, 0), @"
     2 gets default/a
     default/a stays: the drain is waiting for n2 to fetch the VM's closure

@@ -1,13 +1,12 @@
 //! Which VMs are preempted, and for which VM.
 
-use blixard_model::GenerationNumber;
 use proptest::prelude::*;
 
 use super::*;
-use crate::fixture::{Cluster, place, report, running, spec, vm};
+use crate::fixture::{Cluster, failed, place, report, spec, vm};
 use crate::model::command::{Command, PlacementCommand};
 use crate::model::rejection::Rejection;
-use crate::model::{Desired, HealthStatus, VmReport};
+use crate::model::{Desired, VmReport};
 use crate::scheduler;
 
 fn preemption(preemption: Preemption) -> Command {
@@ -18,8 +17,7 @@ fn runs(cluster: &mut Cluster, name: &str, node: u64, memory: u64, priority: i32
     let mut spec = spec(memory);
     spec.placement.priority = priority;
     cluster.deploy(name, name, spec);
-    cluster.ok(place(name, node, 1));
-    cluster.ok(report(node, name, 1, running(1, HealthStatus::Healthy)));
+    cluster.start_on(name, node, 1);
 }
 
 fn wants(cluster: &mut Cluster, name: &str, memory: u64, priority: i32) {
@@ -29,7 +27,7 @@ fn wants(cluster: &mut Cluster, name: &str, memory: u64, priority: i32) {
 }
 
 /// Two hosts of 400 MiB, filled with VMs of priorities 0 to 3.
-fn full() -> Cluster {
+fn full_without_preemption() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400)]);
     runs(&mut cluster, "low", 1, 100, 0);
     runs(&mut cluster, "mid", 1, 300, 1);
@@ -38,8 +36,15 @@ fn full() -> Cluster {
     cluster
 }
 
+fn full() -> Cluster {
+    let mut cluster = full_without_preemption();
+    cluster.ok(preemption(Preemption::On));
+    cluster
+}
+
 fn planned(cluster: &Cluster) -> Vec<String> {
-    let shown = |one: &Eviction| format!("{} at {} for {}", one.vm.name(), one.epoch, one.by.name());
+    let shown =
+        |Eviction { vm, epoch, by, .. }: &Eviction| format!("{} at {epoch} for {}", vm.name(), by.name());
     plan(&cluster.state, UnixMillis(0)).iter().map(shown).collect()
 }
 
@@ -49,7 +54,7 @@ fn evict(name: &str, by: &str) -> Command {
 
 #[test]
 fn preemption_must_be_enabled() {
-    let mut cluster = full();
+    let mut cluster = full_without_preemption();
     wants(&mut cluster, "vip", 100, 9);
     assert_eq!(planned(&cluster), [] as [&str; 0]);
     assert_eq!(cluster.apply(evict("low", "vip")), Err(Rejection::NoPreemption));
@@ -62,16 +67,12 @@ fn preemption_must_be_enabled() {
 #[test]
 fn failed_vm_does_not_preempt_on_retry() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
     cluster.ok(evict("low", "vip"));
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     cluster.ok(place("vip", 1, 1));
-    let reason = "it ended".to_owned();
-    let failed = VmReport::Failed { generation: GenerationNumber(1), reason: reason.into() };
-    cluster.ok(report(1, "vip", 1, failed));
-    cluster.ok(place("low", 1, 2));
-    cluster.ok(report(1, "low", 2, running(1, HealthStatus::Healthy)));
+    cluster.ok(report(1, "vip", 1, failed(1, "it ended")));
+    cluster.start_on("low", 1, 2);
     let later = UnixMillis(1 << 40);
     assert_eq!(plan(&cluster.state, later), []);
     cluster.state.vms.get_mut(&vm("vip")).unwrap().failures = 0;
@@ -87,7 +88,6 @@ fn only_necessary_lowest_priority_vms_are_preempted() {
         (401, vec![]),
     ] {
         let mut cluster = full();
-        cluster.ok(preemption(Preemption::On));
         wants(&mut cluster, "vip", memory, 9);
         assert_eq!(planned(&cluster), expected, "{memory}");
     }
@@ -106,7 +106,6 @@ fn victim_frees_size_of_running_generation() {
 #[test]
 fn preemption_needs_higher_priority_and_opt_in() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "equal", 300, 1);
     assert_eq!(planned(&cluster), [] as [&str; 0]);
     let mut modest = spec(300);
@@ -123,7 +122,6 @@ fn preemption_needs_higher_priority_and_opt_in() {
 #[test]
 fn freed_capacity_goes_to_preempting_vm() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
     cluster.ok(evict("low", "vip"));
     assert_eq!(planned(&cluster), [] as [&str; 0], "the stopping VM frees the capacity");
@@ -134,7 +132,8 @@ fn freed_capacity_goes_to_preempting_vm() {
     );
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
-    let placed: Vec<_> = plan.placements.iter().map(|one| (one.vm.clone(), one.node.0)).collect();
+    let placed: Vec<_> =
+        plan.placements.iter().map(|placement| (placement.vm.clone(), placement.node.0)).collect();
     assert_eq!(placed, [(vm("vip"), 1)]);
     cluster.ok(place("vip", 1, 1));
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
@@ -150,7 +149,6 @@ fn freed_capacity_goes_to_preempting_vm() {
 fn early_victim_does_not_reclaim_capacity() {
     for [first, second] in [["low", "mid"], ["mid", "low"]] {
         let mut cluster = full();
-        cluster.ok(preemption(Preemption::On));
         wants(&mut cluster, "vip", 400, 9);
         wants(&mut cluster, "small", 100, 0);
         cluster.ok(evict("low", "vip"));
@@ -161,7 +159,8 @@ fn early_victim_does_not_reclaim_capacity() {
         assert_eq!(planned(&cluster), [] as [&str; 0]);
         cluster.ok(report(1, second, 1, VmReport::Stopped));
         let plan = scheduler::plan(&cluster.state, UnixMillis(0));
-        let placed: Vec<_> = plan.placements.iter().map(|one| (one.vm.clone(), one.node.0)).collect();
+        let placed: Vec<_> =
+            plan.placements.iter().map(|placement| (placement.vm.clone(), placement.node.0)).collect();
         assert_eq!(placed, [(vm("vip"), 1)]);
     }
 }
@@ -169,7 +168,6 @@ fn early_victim_does_not_reclaim_capacity() {
 #[test]
 fn restarted_victim_is_preempted_again() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
     cluster.ok(evict("low", "vip"));
     for desired in [Desired::Stopped, Desired::Running] {
@@ -181,7 +179,6 @@ fn restarted_victim_is_preempted_again() {
 #[test]
 fn vm_that_fits_elsewhere_preempts_nothing() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     cluster.ok(report(2, "two", 1, VmReport::Stopped));
     cluster.ok(crate::fixture::delete("two"));
     wants(&mut cluster, "vip", 200, 9);
@@ -191,7 +188,6 @@ fn vm_that_fits_elsewhere_preempts_nothing() {
 #[test]
 fn late_preemption_is_rejected() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     cluster.ok(place("vip", 1, 1));
@@ -203,7 +199,6 @@ fn late_preemption_is_rejected() {
 #[test]
 fn preemption_applies_to_one_epoch_only() {
     let mut cluster = full();
-    cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     cluster.ok(place("low", 1, 2));
@@ -234,18 +229,14 @@ proptest! {
         cluster.ok(preemption(Preemption::On));
         // Run until stable: victims stop, and VMs that fit are placed.
         for _ in 0..20 {
-            for one in scheduler::plan(&cluster.state, UnixMillis(0)).placements {
-                cluster.ok(place(&one.vm.to_string(), one.node.0, one.epoch.0));
-            }
+            cluster.place_all(scheduler::plan(&cluster.state, UnixMillis(0)).placements);
             let evictions = plan(&cluster.state, UnixMillis(0));
             if evictions.is_empty() {
                 return Ok(());
             }
-            for one in evictions {
-                let command = PlacementCommand::Preempt { vm: one.vm.clone(), epoch: one.epoch, by: one.by.clone() };
-                cluster.ok(Command::Placement(command));
-                let stopped = report(one.node.0, &one.vm.to_string(), one.epoch.0, VmReport::Stopped);
-                cluster.ok(stopped);
+            for Eviction { vm, node, epoch, by } in evictions {
+                cluster.ok(Command::Placement(PlacementCommand::Preempt { vm: vm.clone(), epoch, by }));
+                cluster.ok(report(node.0, &vm.to_string(), epoch.0, VmReport::Stopped));
             }
             let placed = scheduler::plan(&cluster.state, UnixMillis(0)).placements;
             prop_assert!(!placed.is_empty(), "a VM was preempted, but none was placed");

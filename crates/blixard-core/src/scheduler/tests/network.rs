@@ -1,7 +1,7 @@
 //! Placement of VMs that need a host's LAN interface, or an address from a full range.
 
 use blixard_model::definition::{Identity, LABEL_LAN, Network, NetworkMode};
-use blixard_model::{ClusterId, Definition, NodeId};
+use blixard_model::{Definition, NodeId};
 
 use super::shown;
 use crate::cluster::state::version::StateMachineVersion;
@@ -13,9 +13,7 @@ use crate::model::{HealthStatus, Role};
 
 /// A cluster that was upgraded from version 1, so its network is disabled. The hosts have this much memory.
 fn upgraded(memory_mib: &[u64]) -> Cluster {
-    let mut cluster = Cluster::default();
-    let machine_version = StateMachineVersion::V1;
-    cluster.ok(Command::InitCluster { cluster: ClusterId([1; 16]), machine_version });
+    let mut cluster = Cluster::at_version(StateMachineVersion::V1);
     for (node, &memory_mib) in (1..).zip(memory_mib) {
         cluster.ok(register(node, if node == 1 { &[Role::Server, Role::Host] } else { &[Role::Host] }));
         cluster.ok(session(node, 1, facts(memory_mib)));
@@ -45,8 +43,7 @@ fn lan_vm_waits_for_host_with_lan_interface() {
     );
     let mut with_lan = facts(200);
     with_lan.policy.labels.insert(LABEL_LAN.to_owned(), "eno1".to_owned());
-    cluster.ok(register(2, &[Role::Host]));
-    cluster.ok(session(2, 1, with_lan));
+    cluster.add_host(2, with_lan);
     cluster.arm();
     assert_eq!(shown(&cluster.state, 0), "default/web -> 2 at 1\n");
 }
@@ -64,9 +61,7 @@ fn apply_ignores_lan_interface() {
 fn rolled_back(free: usize) -> Cluster {
     let mut cluster = upgraded(&[1000]);
     for name in ["one", "two"] {
-        cluster.deploy(name, "a", in_mode(NetworkMode::Cluster, 1));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running(name, 1, in_mode(NetworkMode::Cluster, 1));
         cluster.deploy(name, "b", spec(1));
     }
     cluster.ok(Command::Network(NetworkCommand::Enable { range: "10.9.9.0/24".parse().unwrap() }));

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use super::super::explain::explain;
 use super::*;
 use crate::cluster::state::version::SUPPORTED_VERSIONS;
-use crate::fencing::assignment::{AffectedHosts, Assignment, AssignmentSet, Index, Intent, assignments_of};
-use crate::fixture::vm;
+use crate::fencing::assignment::{AffectedHosts, AssignmentSet, Index, Intent, assignments_of};
+use crate::fixture::{begin_incarnation, set_eligibility, vm};
 use crate::model::command::{Command, FenceCommand};
 use crate::model::{Eligibility, LeaderStamp, Run};
 
@@ -91,8 +91,10 @@ fn happenings() -> impl Strategy<Value = Happening> {
 
 /// The VMs that a host must run or stop.
 fn epochs(set: &AssignmentSet) -> Vec<(&VmId, Epoch, bool)> {
-    let of = |(vm, one): (_, &Assignment)| (vm, one.epoch, one.intent == Intent::Stop);
-    set.assignments.iter().map(|(vm, one)| of((vm, one))).collect()
+    set.assignments
+        .iter()
+        .map(|(vm, assignment)| (vm, assignment.epoch, assignment.intent == Intent::Stop))
+        .collect()
 }
 
 fn name(vm: u64) -> String {
@@ -121,51 +123,42 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
         }
         Happening::Delete(vm) => delete(&name(vm)),
         Happening::Restart(vm) => crate::fixture::restart(&name(vm)),
-        Happening::Move(of) => {
-            let epoch = cluster.state.vms.get(&vm(&name(of))).map_or(Epoch(0), |vm| vm.last_epoch);
-            Command::MoveVm { vm: vm(&name(of)), epoch }
+        Happening::Move(number) => {
+            let epoch = cluster.state.vms.get(&vm(&name(number))).map_or(Epoch(0), |vm| vm.last_epoch);
+            Command::MoveVm { vm: vm(&name(number)), epoch }
         }
         Happening::Report(vm, what) => return send_report(cluster, vm, what),
         Happening::PlaceAsPlanned => {
-            for decided in planner.plan(&cluster.state, UnixMillis(u64::MAX)).placements {
-                cluster.ok(place(&decided.vm.to_string(), decided.node.0, decided.epoch.0));
-            }
-            return;
+            return cluster.place_all(planner.plan(&cluster.state, UnixMillis(u64::MAX)).placements);
         }
-        Happening::Place(of, node) => {
-            let epoch = cluster.state.vms.get(&vm(&name(of))).map_or(1, |vm| vm.last_epoch.0 + 1);
-            place(&name(of), node, epoch)
+        Happening::Place(number, node) => {
+            let epoch = cluster.state.vms.get(&vm(&name(number))).map_or(1, |vm| vm.last_epoch.0 + 1);
+            place(&name(number), node, epoch)
         }
-        Happening::Standby(of, node) => {
-            let epoch = cluster.state.vms.get(&vm(&name(of))).map_or(0, |vm| vm.last_epoch.0);
-            crate::fixture::standby(&name(of), epoch, Some(node))
+        Happening::Standby(number, node) => {
+            let epoch = cluster.state.vms.get(&vm(&name(number))).map_or(0, |vm| vm.last_epoch.0);
+            crate::fixture::standby(&name(number), epoch, Some(node))
         }
-        Happening::Prefetched(of) => {
-            let Some(vm) = cluster.state.vms.get(&vm(&name(of))) else { return };
+        Happening::Prefetched(number) => {
+            let Some(vm) = cluster.state.vms.get(&vm(&name(number))) else { return };
             let Some(next) = vm.standbys.next.clone() else { return };
             let Some(session) = &cluster.state.nodes[&next.node].session else { return };
-            let said = crate::fixture::copied(vm.target.0, None);
-            report_of(next.node.0, session.daemon, &name(of), next.epoch.0, said)
+            let status = crate::fixture::copied(vm.target.0, None);
+            report_of(next.node.0, session.daemon, &name(number), next.epoch.0, status)
         }
         Happening::Session { node, start, memory_mib, kvm } => {
-            let mut facts = facts(memory_mib);
-            facts.kvm = kvm;
-            session(node, start, facts)
+            session(node, start, NodeFacts { kvm, ..facts(memory_mib) })
         }
-        Happening::Eligibility(node, open) => Command::Fence(FenceCommand::SetEligibility {
-            node: NodeId(node),
-            eligibility: if open { Eligibility::Open } else { Eligibility::Cordoned },
-        }),
+        Happening::Eligibility(node, open) => {
+            set_eligibility(node, if open { Eligibility::Open } else { Eligibility::Cordoned })
+        }
         Happening::Lost(node) => {
             Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: authority })
         }
         Happening::Back(node) => {
             Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: authority })
         }
-        Happening::Incarnation => Command::Fence(FenceCommand::BeginIncarnation {
-            incarnation: Incarnation(cluster.state.incarnation().0 + 1),
-            survivor: None,
-        }),
+        Happening::Incarnation => begin_incarnation(cluster.state.incarnation().0 + 1, None),
         Happening::EndQuarantine => Command::Fence(FenceCommand::EndQuarantine { stamp: authority }),
         Happening::Token => {
             let (revision, digest) = (Revision(1), Sha256Hash([0; 32]));
@@ -177,33 +170,35 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
 }
 
 /// The VM's host sends a report.
-fn send_report(cluster: &mut Cluster, of: u64, what: u8) {
+fn send_report(cluster: &mut Cluster, number: u64, kind: u8) {
     let Some(Run::Placed { node, epoch, .. }) =
-        cluster.state.vms.get(&vm(&name(of))).map(|vm| vm.run.clone())
+        cluster.state.vms.get(&vm(&name(number))).map(|vm| vm.run.clone())
     else {
         return;
     };
-    let generation = cluster.vm(&name(of)).target.0;
-    let said = match what {
+    let generation = cluster.vm(&name(number)).target.0;
+    let status = match kind {
         0 => VmReport::Stopped,
         1 => failed(generation, "boom"),
         2 => running(generation, HealthStatus::Healthy),
         _ => crate::fixture::starting(generation),
     };
-    let Some(daemon) = cluster.state.nodes[&node].session.as_ref().map(|session| session.daemon) else {
-        return;
-    };
-    let _ = cluster.apply(report_of(node.0, daemon, &name(of), epoch.0, said));
+    let Some(session) = &cluster.state.nodes[&node].session else { return };
+    let _ = cluster.apply(report_of(node.0, session.daemon, &name(number), epoch.0, status));
 }
 
 fn cluster() -> Cluster {
-    let mut cluster = Cluster::with_hosts(&[]);
-    for node in 1..=NODES {
-        cluster.ok(register(node, &[Role::Host]));
-        cluster.ok(session(node, 1, facts(600 + 100 * node)));
+    Cluster::with_hosts(&(1..=NODES).map(|node| (node, 600 + 100 * node)).collect::<Vec<_>>())
+}
+
+/// The cluster and its planner after these events.
+fn after(happenings: &[Happening]) -> (Cluster, Planner) {
+    let mut cluster = cluster();
+    let mut planner = Planner::default();
+    for happening in happenings {
+        happen(&mut cluster, happening, &mut planner);
     }
-    cluster.arm();
-    cluster
+    (cluster, planner)
 }
 
 proptest! {
@@ -244,11 +239,11 @@ proptest! {
                     let at = usize::try_from(node - 1).unwrap();
                     prop_assert_eq!(&index.assignments(&cluster.state, NodeId(node)), &now[at]);
                     // The sources of a closure may change without notification.
-                    let told = match &touched {
+                    let is_notified = match &touched {
                         AffectedHosts::All => true,
                         AffectedHosts::Hosts(hosts) => hosts.contains(&NodeId(node)),
                     };
-                    prop_assert!(told || epochs(&before[at]) == epochs(&now[at]), "host {} is not notified", node);
+                    prop_assert!(is_notified || epochs(&before[at]) == epochs(&now[at]), "host {} is not notified", node);
                 }
                 before = now;
             }
@@ -256,13 +251,8 @@ proptest! {
     }
 
     #[test]
-    fn standby_plan_is_accepted_and_converges(
-        happenings in prop::collection::vec(happenings(), 1..60),
-    ) {
-        let (mut cluster, mut planner) = (cluster(), Planner::default());
-        for happening in &happenings {
-            happen(&mut cluster, happening, &mut planner);
-        }
+    fn standby_plan_is_accepted_and_converges(happenings in prop::collection::vec(happenings(), 1..60)) {
+        let (mut cluster, mut planner) = after(&happenings);
         // Each standby copy reserves capacity, which affects the next choice.
         for _ in 0..VMS {
             let plan = planner.standbys(&cluster.state, None, usize::MAX);
@@ -279,10 +269,7 @@ proptest! {
         happenings in prop::collection::vec(happenings(), 1..60),
         most in 1..4_usize,
     ) {
-        let (mut cluster, mut planner) = (cluster(), Planner::default());
-        for happening in &happenings {
-            happen(&mut cluster, happening, &mut planner);
-        }
+        let (cluster, mut planner) = after(&happenings);
         let now = UnixMillis(u64::MAX);
         let at_once = plan(&cluster.state, now).placements;
         let some = planner.next_placements(&cluster.state, now, most).placements;
@@ -291,13 +278,8 @@ proptest! {
     }
 
     #[test]
-    fn chosen_host_matches_explanation(
-        happenings in prop::collection::vec(happenings(), 1..60),
-    ) {
-        let (mut cluster, mut planner) = (cluster(), Planner::default());
-        for happening in &happenings {
-            happen(&mut cluster, happening, &mut planner);
-        }
+    fn chosen_host_matches_explanation(happenings in prop::collection::vec(happenings(), 1..60)) {
+        let (cluster, _) = after(&happenings);
         let made = plan(&cluster.state, UnixMillis(u64::MAX));
         // Only the first placement is decided in exactly this state.
         if let Some(first) = made.placements.first() {

@@ -3,22 +3,19 @@
 use std::fmt::Write as _;
 
 use blixard_model::definition::{
-    Constraint, ConstraintOperator, Definition, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Strategy,
-    Volume, VolumeKind,
+    ConstraintOperator, Definition, Hypervisor, LABEL_NODE, LABEL_VM, ShareProtocol, Strategy, VolumeKind,
 };
 
 use super::super::explain::explain;
 use super::*;
-use crate::fixture::{deploy_replicas, share, vm};
+use crate::fixture::{constraint, deploy_replicas, share, vm, volume};
 use crate::model::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing, Vm};
 
 /// Hosts with these facts, numbered from 1.
-fn hosts(of: impl IntoIterator<Item = NodeFacts>) -> Cluster {
+fn hosts(all: impl IntoIterator<Item = NodeFacts>) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[]);
-    for (at, facts) in of.into_iter().enumerate() {
-        let node = at as u64 + 1;
-        cluster.ok(register(node, &[Role::Host]));
-        cluster.ok(session(node, 1, facts));
+    for (node, facts) in (1..).zip(all) {
+        cluster.add_host(node, facts);
     }
     cluster.arm();
     cluster
@@ -34,11 +31,6 @@ fn text(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn constraint(label: &str, operator: ConstraintOperator, values: &[&str]) -> Constraint {
-    let values = values.iter().map(|value| (*value).to_owned()).collect();
-    Constraint { label: label.to_owned(), operator, values }
-}
-
 /// A spec of 100 MiB, modified by `change`.
 fn wants(change: impl FnOnce(&mut Definition)) -> Definition {
     let mut spec = spec(100);
@@ -50,9 +42,7 @@ fn wants(change: impl FnOnce(&mut Definition)) -> Definition {
 fn place_each(cluster: &mut Cluster, vms: &[(&str, Definition)]) {
     for (name, spec) in vms {
         cluster.deploy(name, "a", spec.clone());
-        for PlacementDecision { vm, node, epoch } in plan(&cluster.state, UnixMillis(0)).placements {
-            cluster.ok(place(&vm.to_string(), node.0, epoch.0));
-        }
+        cluster.place_all(plan(&cluster.state, UnixMillis(0)).placements);
     }
 }
 
@@ -85,17 +75,13 @@ fn host_policy_and_constraints_are_enforced() {
         with_policy(1000, |policy| policy.labels = text(&[("zone", "a")])),
         facts(1000),
     ]);
-    cluster.deploy(
-        "web",
-        "a",
-        wants(|spec| {
-            spec.placement.constraints = vec![
-                constraint("zone", ConstraintOperator::In, &["a", "c"]),
-                constraint("old", ConstraintOperator::Absent, &[]),
-                constraint(LABEL_NODE, ConstraintOperator::NotIn, &["n9"]),
-            ];
-        }),
-    );
+    let mut web = spec(100);
+    web.placement.constraints = vec![
+        constraint("zone", ConstraintOperator::In, &["a", "c"]),
+        constraint("old", ConstraintOperator::Absent, &[]),
+        constraint(LABEL_NODE, ConstraintOperator::NotIn, &["n9"]),
+    ];
+    cluster.deploy("web", "a", web);
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
@@ -105,13 +91,9 @@ fn host_policy_and_constraints_are_enforced() {
     n4: the host does not match the constraint: label old absent
     n6: the host does not match the constraint: label zone in [a, c]
     ");
-    cluster.deploy(
-        "db",
-        "a",
-        wants(|spec| {
-            spec.placement.constraints = vec![constraint(LABEL_NODE, ConstraintOperator::In, &["n6"])];
-        }),
-    );
+    let mut db = spec(100);
+    db.placement.constraints = vec![constraint(LABEL_NODE, ConstraintOperator::In, &["n6"])];
+    cluster.deploy("db", "a", db);
     insta::assert_snapshot!(shown(&cluster.state, 0), @"
     default/db -> 6 at 1
     default/web -> 5 at 1
@@ -124,12 +106,7 @@ fn capacity_covers_memory_cpus_and_disk() {
     small.disk_mib = Some(500);
     small.shared = [("data".parse().unwrap(), SharedStorage::Unfenced)].into();
     let mut cluster = hosts([with_policy(2000, |policy| policy.cpu_overcommit = 1), small]);
-    let disk = |size_mib, kind| {
-        wants(move |spec| {
-            let (name, image) = ("data".to_owned(), "data.img".to_owned());
-            spec.disks = vec![Volume { kind, ..Volume::new(&name, &image, size_mib) }];
-        })
-    };
+    let disk = |size_mib, kind| Definition { disks: vec![volume("data", size_mib, kind)], ..spec(100) };
     place_each(&mut cluster, &[("a", wants(|spec| spec.resources.vcpus = 4))]);
     cluster.deploy("wide", "a", wants(|spec| spec.resources.vcpus = 65));
     cluster.deploy("large", "a", disk(501, VolumeKind::Ephemeral));
@@ -148,9 +125,9 @@ fn strategy_spreads_or_packs_vms() {
     let mut out = String::new();
     for strategy in [Strategy::Spread, Strategy::Binpack] {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 300), (3, 1000)]);
-        let of = || wants(|spec| spec.placement.strategy = strategy);
+        let with_strategy = || wants(|spec| spec.placement.strategy = strategy);
         let names = ["a", "b", "c", "d", "e", "f"];
-        place_each(&mut cluster, &names.map(|name| (name, of())));
+        place_each(&mut cluster, &names.map(|name| (name, with_strategy())));
         let _ = writeln!(out, "{strategy:?}: {}", map(&cluster));
     }
     insta::assert_snapshot!(out, @"
@@ -197,9 +174,7 @@ fn placement_follows_affinity_and_anti_affinity() {
 /// Deploys `web` with this many replicas, and places them all with one plan.
 fn place_replicas(cluster: &mut Cluster, count: u32) {
     cluster.ok(deploy_replicas("web", count, "a", &spec(100)));
-    for PlacementDecision { vm, node, epoch } in plan(&cluster.state, UnixMillis(0)).placements {
-        cluster.ok(place(&vm.to_string(), node.0, epoch.0));
-    }
+    cluster.place_all(plan(&cluster.state, UnixMillis(0)).placements);
 }
 
 #[test]
@@ -230,22 +205,19 @@ fn preferred_hosts_fill_first() {
         with_policy(100, |policy| policy.labels = text(&[("disk", "ssd")])),
         with_policy(100, |policy| policy.labels = text(&[("disk", "hdd")])),
     ]);
-    let choosy = || {
-        wants(|spec| {
-            spec.placement.preferences = vec![
-                constraint("disk", ConstraintOperator::In, &["ssd"]),
-                constraint("old", ConstraintOperator::Absent, &[]),
-            ];
-        })
-    };
-    cluster.deploy("a", "a", choosy());
+    let mut choosy = spec(100);
+    choosy.placement.preferences = vec![
+        constraint("disk", ConstraintOperator::In, &["ssd"]),
+        constraint("old", ConstraintOperator::Absent, &[]),
+    ];
+    cluster.deploy("a", "a", choosy.clone());
     insta::assert_snapshot!(explained(&cluster, "a"), @"
     best Some(2)
     n2: Points { preference: 20, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 100 free
     n3: Points { preference: 10, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 100 free
     n1: Points { preference: 0, affinity: 0, anti_affinity: 0, replicas: 0, history: 0 }, 1000 free
     ");
-    place_each(&mut cluster, &["b", "c"].map(|name| (name, choosy())));
+    place_each(&mut cluster, &["b", "c"].map(|name| (name, choosy.clone())));
     insta::assert_snapshot!(map(&cluster), @"a:2 b:3 c:1");
 }
 

@@ -3,12 +3,11 @@
 use std::assert_matches;
 
 use blixard_model::Definition;
-use blixard_model::definition::{OnPartition, Placement, VmKind, VolumeKind};
+use blixard_model::definition::{VmKind, VolumeKind};
 
 use super::super::explain::explain;
 use super::*;
-use crate::fixture::{back, copied, lost, standby, vm, volume};
-use crate::model::command::{Command, FenceCommand};
+use crate::fixture::{back, copied, keep_spec, lost, set_eligibility, standby, vm, volume};
 use crate::model::{ClosurePresence, Eligibility};
 use crate::scheduler::standby::spare::sole_copies;
 
@@ -17,18 +16,11 @@ fn cluster(hosts: u64, vms: u64) -> Cluster {
     let all: Vec<_> = (1..=hosts).map(|host| (host, 1000)).collect();
     let mut cluster = Cluster::with_hosts(&all);
     for host in 1..=hosts {
-        for of in 0..vms {
-            run_on(&mut cluster, &format!("vm-{host}-{of}"), host, spec(100));
+        for index in 0..vms {
+            cluster.deploy_running(&format!("vm-{host}-{index}"), host, spec(100));
         }
     }
     cluster
-}
-
-fn run_on(cluster: &mut Cluster, name: &str, host: u64, spec: Definition) {
-    cluster.deploy(name, "a", spec);
-    let epoch = cluster.vm(name).last_epoch.0 + 1;
-    cluster.ok(place(name, host, epoch));
-    cluster.ok(report(host, name, epoch, running(1, HealthStatus::Healthy)));
 }
 
 fn changes(cluster: &Cluster) -> Vec<StandbyChange> {
@@ -70,9 +62,9 @@ fn standby_copies_are_spread_over_hosts() {
         assert_ne!(host, copy);
         copies.entry(copy).or_default().push(host);
     }
-    for (host, of) in copies {
-        let most = of.iter().map(|one| of.iter().filter(|other| *other == one).count()).max();
-        assert!(of.len() <= 8 && most <= Some(2), "{host} keeps {of:?}");
+    for (host, sources) in copies {
+        let most = sources.iter().map(|source| sources.iter().filter(|other| *other == source).count()).max();
+        assert!(sources.len() <= 8 && most <= Some(2), "{host} keeps {sources:?}");
     }
 }
 
@@ -83,7 +75,7 @@ fn standby_host_changes_only_when_ineligible() {
     let first = standby_of(&cluster, "vm-1-0").unwrap();
     let other = 5 - first;
     // More free capacity elsewhere does not justify a transfer.
-    run_on(&mut cluster, "more", first, spec(500));
+    cluster.deploy_running("more", first, spec(500));
     settle(&mut cluster);
     assert_eq!(standby_of(&cluster, "vm-1-0"), Some(first));
     cluster.ok(lost(first));
@@ -96,16 +88,14 @@ fn standby_host_changes_only_when_ineligible() {
 #[test]
 fn immovable_vms_get_no_standby_copy() {
     let mut cluster = cluster(2, 0);
-    run_on(&mut cluster, "large", 1, spec(900));
-    run_on(
-        &mut cluster,
+    cluster.deploy_running("large", 1, spec(900));
+    cluster.deploy_running(
         "disk",
         1,
         Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(1) },
     );
-    let stays = Placement { on_partition: OnPartition::Keep, ..Placement::default() };
-    run_on(&mut cluster, "stays", 1, Definition { placement: stays, ..spec(1) });
-    run_on(&mut cluster, "other", 2, spec(500));
+    cluster.deploy_running("stays", 1, keep_spec(1));
+    cluster.deploy_running("other", 2, spec(500));
     assert_eq!(changes(&cluster), []);
     // A VM that no longer needs its copy releases it.
     cluster.ok(standby("disk", 1, Some(2)));
@@ -123,8 +113,7 @@ fn built_on_host_1(spec: Definition) -> Cluster {
 }
 
 fn drain(cluster: &mut Cluster, node: u64) {
-    let eligibility = Eligibility::Draining { max_parallel: 1, deadline: None };
-    cluster.ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility }));
+    cluster.ok(set_eligibility(node, Eligibility::Draining { max_parallel: 1, deadline: None }));
 }
 
 #[test]
@@ -179,7 +168,7 @@ fn lost_with_a_copy(has: u64, other: u64, change: impl FnOnce(&mut Definition)) 
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, has), (3, other)]);
     let mut wanted = spec(100);
     change(&mut wanted);
-    run_on(&mut cluster, "web", 1, wanted);
+    cluster.deploy_running("web", 1, wanted);
     cluster.ok(standby("web", 1, Some(2)));
     cluster.ok(report(2, "web", 1, copied(1, None)));
     cluster.ok(lost(1));
@@ -191,7 +180,7 @@ fn failover_prefers_standby_unless_much_worse() {
     let goes = |cluster: &Cluster| {
         let placed = plan(&cluster.state, UnixMillis(0)).placements;
         let explained = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap();
-        assert_eq!(explained.best, placed.first().map(|one| one.node), "the explanation agrees");
+        assert_eq!(explained.best, placed.first().map(|placement| placement.node), "the explanation agrees");
         placed[0].node.0
     };
     assert_eq!(goes(&lost_with_a_copy(600, 1000, |_| {})), 2);
@@ -207,10 +196,11 @@ fn failover_prefers_standby_unless_much_worse() {
     let mut cluster = lost_with_a_copy(1000, 1000, avoids);
     assert_eq!(goes(&cluster), 2);
     let labelled = Definition { labels: [("app".to_owned(), "db".to_owned())].into(), ..spec(1) };
-    run_on(&mut cluster, "db", 2, labelled);
+    cluster.deploy_running("db", 2, labelled);
     assert_eq!(goes(&cluster), 3, "anti-affinity excludes host 2");
     let verdicts = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap().verdicts;
-    let there =
-        |node| verdicts.iter().find(|one| one.node == NodeId(node)).unwrap().result.clone().unwrap().closure;
+    let there = |node| {
+        verdicts.iter().find(|verdict| verdict.node == NodeId(node)).unwrap().result.clone().unwrap().closure
+    };
     assert_eq!([there(2), there(3)], [ClosurePresence::Yes, ClosurePresence::No]);
 }

@@ -2,9 +2,9 @@
 
 use blixard_model::{GenerationNumber, NodeId};
 
-use crate::fixture::{Cluster, desired, place, report, running, spec, vm};
+use crate::fixture::{Cluster, desired, spec, vm};
 use crate::model::command::Command;
-use crate::model::{ClusterState, Desired, EventKind, HealthStatus, Principal};
+use crate::model::{ClusterState, Desired, EventKind, Principal};
 
 const ALICE: Principal = Principal::User { node: NodeId(1), uid: 1000 };
 const ROOT: Principal = Principal::User { node: NodeId(2), uid: 0 };
@@ -15,8 +15,7 @@ fn asked() -> Cluster {
     cluster.by = Some(ALICE);
     cluster.deploy("web", "a", spec(100));
     cluster.by = None;
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.start_on("web", 1, 1);
     cluster.by = Some(ROOT);
     cluster.ok(desired("web", Desired::Stopped));
     cluster.by = None;

@@ -77,8 +77,7 @@ fn volume_counts_once_and_outlives_its_vm() {
     let mut cluster = limited("{}");
     cluster.deploy("shop/db", "a", with_disks(100));
     assert_eq!(used(&cluster).disk_mib, 110);
-    cluster.ok(place("shop/db", 1, 1));
-    cluster.ok(report(1, "shop/db", 1, running(1, HealthStatus::Healthy)));
+    cluster.start_on("shop/db", 1, 1);
     cluster.deploy("shop/db", "a", with_disks(50));
     assert_eq!(used(&cluster).disk_mib, 110, "volumes do not shrink");
     cluster.ok(delete("shop/db"));
@@ -100,9 +99,7 @@ fn tenant_above_lowered_quota_can_redeploy_and_shrink() {
 fn rollback_never_exceeds_quota() {
     for (other_mib, generation) in [(100, 1), (500, 2)] {
         let mut cluster = limited(r#"{ "quota": { "memoryMib": 1000 } }"#);
-        cluster.deploy("shop/web", "a", spec(900));
-        cluster.ok(place("shop/web", 1, 1));
-        cluster.ok(report(1, "shop/web", 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running("shop/web", 1, spec(900));
         cluster.deploy("shop/web", "b", spec(100));
         cluster.deploy("shop/db", "a", spec(other_mib));
         cluster.ok(report(1, "shop/web", 1, failed(2, "panic")));

@@ -1,14 +1,14 @@
 //! Names that the policy reserves, labels that it fixes, and the return of a node after a recovery.
 
-use blixard_model::definition::{OnPartition, VolumeKind};
-use blixard_model::{Definition, Incarnation, NodeId, Sha256Hash};
+use blixard_model::definition::VolumeKind;
+use blixard_model::{Definition, NodeId, Sha256Hash};
 
 use crate::access::changes::policy_warnings;
 use crate::access::state::Policy;
 use crate::cluster::state::version::StateMachineVersion;
-use crate::fixture::{Cluster, facts, place, register, report, running, session, spec, volume};
-use crate::model::command::{AccessCommand, AdmitNode, Command, FenceCommand, MembershipCommand};
-use crate::model::{HealthStatus, Role};
+use crate::fixture::{Cluster, begin_incarnation, facts, keep_spec, policy, register, session, volume};
+use crate::model::Role;
+use crate::model::command::{AdmitNode, Command, FenceCommand, MembershipCommand};
 
 const POLICY: &str = r#"{
     "users": { "alice": { "admin": true, "logins": ["root@office"] } },
@@ -23,11 +23,6 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn apply_policy(cluster: &mut Cluster, json: &str) {
-    cluster
-        .ok(Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(json).unwrap()) }));
-}
-
 /// Creates a token, and joins with it. Returns the refusal.
 fn join(cluster: &mut Cluster, token_name: Option<&str>, name: &str, rejoins: Option<u64>) -> Option<String> {
     let token = Sha256Hash::of(&cluster.state.applied.index.to_be_bytes());
@@ -36,16 +31,14 @@ fn join(cluster: &mut Cluster, token_name: Option<&str>, name: &str, rejoins: Op
     cluster.ok(Command::Membership(create));
     let (name, rejoins) = (name.parse().unwrap(), rejoins.map(NodeId));
     let admit = AdmitNode { token, key: token, name, roles: roles.into(), address: None, rejoins };
-    cluster
-        .apply(Command::Membership(MembershipCommand::AdmitNode(admit)))
-        .err()
-        .map(|error| error.to_string())
+    let result = cluster.apply(Command::Membership(MembershipCommand::AdmitNode(admit)));
+    result.err().map(|error| error.to_string())
 }
 
 #[test]
 fn name_in_the_policy_needs_a_token_for_it() {
     let mut cluster = cluster();
-    apply_policy(&mut cluster, POLICY);
+    cluster.ok(policy(POLICY));
     for name in ["office", "vault"] {
         assert!(join(&mut cluster, None, name, None).unwrap().contains("needs a join token for that name"));
         assert!(join(&mut cluster, Some("other"), name, None).unwrap().contains("is for the node other"));
@@ -79,10 +72,10 @@ fn policy_replaces_own_labels_with_its_keys() {
         warnings.iter().any(|warning| warning.starts_with("node n2 loses its label trust")),
         "{warnings:?}"
     );
-    apply_policy(&mut cluster, POLICY);
+    cluster.ok(policy(POLICY));
     assert_eq!(labels(&cluster), ["dmz", "-", "ssd"]);
     assert_eq!(cluster.state.nodes[&NodeId(2)].labels().count(), 2);
-    apply_policy(&mut cluster, "{}");
+    cluster.ok(policy("{}"));
     assert_eq!(labels(&cluster), ["safe", "high", "ssd"]);
 }
 
@@ -98,15 +91,14 @@ fn invalid_fixed_label_is_refused() {
 #[test]
 fn cut_off_node_rejoins_with_its_id_and_volumes() {
     let mut cluster = cluster();
-    let mut database = Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) };
-    database.placement.on_partition = OnPartition::Keep;
-    cluster.deploy("db", "a", database);
-    cluster.ok(place("db", 2, 1));
-    cluster.ok(report(2, "db", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running(
+        "db",
+        2,
+        Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..keep_spec(64) },
+    );
     assert!(join(&mut cluster, Some("n2"), "n2", Some(2)).unwrap().contains("no recovery has cut off"));
 
-    let (incarnation, survivor) = (Incarnation(9), Some(NodeId(1)));
-    cluster.ok(Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor }));
+    cluster.ok(begin_incarnation(9, Some(1)));
     let volumes = cluster.state.volumes.clone();
     for (token_name, name, rejoins, refusal) in [
         (None, "n2", Some(2), "only with a join token for its name"),
@@ -128,9 +120,7 @@ fn wait_after_a_recovery_ends_when_every_node_has_rejoined_or_is_off() {
     cluster.state.machine_version = StateMachineVersion::V13;
     assert_eq!(join(&mut cluster, Some("n3"), "n3", None), None);
     let (third, _) = cluster.state.node_by_name(&"n3".parse().unwrap()).unwrap();
-    let incarnation = Incarnation(9);
-    let survivor = Some(NodeId(1));
-    cluster.ok(Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor }));
+    cluster.ok(begin_incarnation(9, Some(1)));
     assert_eq!(join(&mut cluster, Some("n2"), "n2", Some(2)), None);
     assert_eq!(cluster.state.fencing.quarantine, crate::model::Quarantine::Waiting);
     cluster.ok(Command::Fence(FenceCommand::DeclareLost { node: third }));

@@ -5,9 +5,9 @@ use serde_json::json;
 
 use crate::cluster::state::version::StateMachineVersion;
 use crate::fencing::assignment::assignments_of;
-use crate::fixture::{Cluster, facts, place, register, report, running, session};
+use crate::fixture::{Cluster, facts, register, session};
 use crate::model::command::{Command, Outcome, VmChange};
-use crate::model::{ClusterState, HealthStatus, Role};
+use crate::model::{ClusterState, Role};
 
 fn with_typed_fields() -> Definition {
     let written = json!({
@@ -24,9 +24,7 @@ fn running_at_version_12() -> Cluster {
     cluster.ok(register(1, &[Role::Server, Role::Host]));
     cluster.ok(session(1, 1, facts(1024)));
     cluster.arm();
-    cluster.deploy("web", "a", with_typed_fields());
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, with_typed_fields());
     cluster
 }
 

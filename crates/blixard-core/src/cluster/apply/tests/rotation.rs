@@ -107,7 +107,7 @@ fn nothing_is_issued_while_nodes_switch() {
 #[test]
 fn removing_unreachable_node_unblocks_rotation() {
     let mut cluster = servers();
-    for command in [begin("new", false), trusts(5, "key"), trusts(6, "key"), go(7)] {
+    for command in [begin("new", false), trusts(5, "key"), trusts(6, "key"), remove(7)] {
         cluster.ok(command);
     }
     assert_eq!(phase(&cluster), Some(RotationPhase::Trust));
@@ -119,7 +119,7 @@ fn removing_unreachable_node_unblocks_rotation() {
 fn removing_server_with_new_key_stops_rotation() {
     let mut cluster = issuing();
     for command in
-        [report(5, RotationReport::Switched), report(6, RotationReport::Switched), go(7), forget(7)]
+        [report(5, RotationReport::Switched), report(6, RotationReport::Switched), remove(7), forget(7)]
     {
         cluster.ok(command);
     }
@@ -132,7 +132,7 @@ fn removing_server_revokes_unused_tokens_since_version_9() {
     for (version, kept) in [(StateMachineVersion::V1, true), (StateMachineVersion::V9, false)] {
         let mut cluster = servers();
         cluster.state.machine_version = version;
-        cluster.ok(go(7));
+        cluster.ok(remove(7));
         cluster.ok(forget(7));
         let tokens = &cluster.state.registry.tokens;
         assert_eq!((tokens.contains_key(&hash("t")), tokens.contains_key(&hash("a"))), (kept, true));

@@ -4,10 +4,10 @@ use blixard_model::definition::{OnPartition, Volume};
 
 use super::*;
 use crate::cluster::state::version::StateMachineVersion;
-use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fencing::state::timings::RESTART_LEASE_MS;
-use crate::model::command::{Outcome, VolumeCommand};
-use crate::model::{NodeFacts, VmReport};
+use crate::fixture::{forget_volumes, report, starting};
+use crate::model::NodeFacts;
+use crate::model::command::Outcome;
 
 fn pause(server: Option<u64>) -> Command {
     fence(FenceCommand::PauseFailover { server: server.map(NodeId) })
@@ -24,7 +24,7 @@ fn revision(cluster: &Cluster) -> Revision {
 #[test]
 fn timeouts_advance_only_with_quorum() {
     let cluster = two_hosts();
-    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let mut leases = first_leader();
     assert!(!leases.needs_quorum_round(&cluster.state, BootMillis(1000)), "heartbeats cause enough rounds");
     assert!(leases.needs_quorum_round(&cluster.state, BootMillis(1500)));
     for now in (0..20_000).step_by(250) {
@@ -38,7 +38,7 @@ fn timeouts_advance_only_with_quorum() {
 fn pause_removes_deadlines_and_still_allows_placement() {
     let mut cluster = two_hosts();
     cluster.ok(pause(None));
-    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let mut leases = first_leader();
     assert_eq!(leases.grant(&cluster.state, &heartbeat(1), BootMillis(0), stamp(1)), Ok(None));
     assert_eq!(tick_until(&mut leases, &cluster, 0, 3 * W), []);
     assert_eq!(cluster.apply(fence(lost(1))), Err(Rejection::NoDeadline { node: NodeId(1) }));
@@ -53,7 +53,7 @@ fn host_confirms_pause_with_grant_from_it() {
     let mut cluster = two_hosts();
     let before = revision(&cluster);
     cluster.ok(pause(None));
-    let (since, leases) = (revision(&cluster), LeaderLeases::begin(stamp(1), BootMillis(0)));
+    let (since, leases) = (revision(&cluster), first_leader());
     let holding = |held| Heartbeat { holds: Some((Incarnation(1), held)), ..heartbeat(1) };
     assert_eq!(leases.heard(&cluster.state, &holding(before)), None);
     let confirm = leases.heard(&cluster.state, &holding(since)).unwrap();
@@ -71,7 +71,7 @@ fn resume_needs_confirmation_of_new_deadline() {
     let resumed = revision(&cluster).0;
     assert!(cluster.apply(armed(1, before)).is_err() && cluster.apply(fence(lost(1))).is_err());
     cluster.ok(armed(1, resumed));
-    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let mut leases = first_leader();
     assert_eq!(tick_until(&mut leases, &cluster, 0, W + 250), [lost(1)]);
 }
 
@@ -93,8 +93,7 @@ fn returning_server_ends_only_its_own_pause() {
 fn recovery_leaves_vms_of_disarmed_host_placed() {
     let mut cluster = two_hosts();
     cluster.ok(pause(None));
-    cluster
-        .ok(fence(FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: Some(NodeId(2)) }));
+    cluster.ok(begin_incarnation(2, Some(2)));
     assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)));
     assert!(cluster.state.fencing.quarantine_ms() > RESTART_LEASE_MS + W);
 }
@@ -105,7 +104,7 @@ fn extension_is_committed_first_and_outlasts_restart_and_leader() {
     let facts = NodeFacts { restart_lease_ms: 60_000, ..facts(1000) };
     cluster.ok(session(1, 1, facts.clone()));
     let stopping = Heartbeat { stopping: true, ..heartbeat(1) };
-    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let mut leases = first_leader();
     assert_eq!(leases.grant(&cluster.state, &stopping, BootMillis(0), stamp(1)), Ok(Some(6000)));
     let extend = leases.heard(&cluster.state, &stopping).unwrap();
     cluster.ok(fence(extend));
@@ -128,7 +127,7 @@ fn ending_extension_grants_only_ordinary_leases() {
     let mut cluster = two_hosts();
     cluster.ok(session(1, 1, NodeFacts { restart_lease_ms: 10_000, ..facts(1000) }));
     cluster.ok(fence(FenceCommand::ExtendLease { node: NodeId(1), daemon: daemon(1, 1) }));
-    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let mut leases = first_leader();
     tick_until(&mut leases, &cluster, 0, 20_000);
     let stopping = Heartbeat { stopping: true, ..heartbeat(1) };
     assert_eq!(leases.grant(&cluster.state, &stopping, BootMillis(20_000), stamp(1)), Ok(Some(6000)));
@@ -145,11 +144,9 @@ fn placed(policy: OnPartition, version: StateMachineVersion) -> (Cluster, OnPart
     }
     cluster.deploy("db", "a", spec);
     cluster.ok(place("db", 1, 1));
-    let starting = VmReport::Starting { generation: blixard_model::GenerationNumber(1) };
-    cluster.ok(crate::fixture::report(1, "db", 1, starting));
-    let set = assignments_of(&cluster.state, NodeId(1));
-    let Intent::Run(run) = &set.assignments[&vm("db")].intent else { panic!("{set:?}") };
-    (cluster, run.spec.placement.on_partition)
+    cluster.ok(report(1, "db", 1, starting(1)));
+    let sent = cluster.assigned_run("db", 1).spec.placement.on_partition;
+    (cluster, sent)
 }
 
 #[test]
@@ -172,7 +169,7 @@ fn partition_policy_is_fixed_per_epoch_by_host_version() {
 
 #[test]
 fn operator_releases_vm_with_volume_from_lost_host() {
-    let forget = || Command::Volume(VolumeCommand::Forget { vm: vm("db"), volume: None });
+    let forget = || forget_volumes("db", None);
     for release in [forget(), fence(FenceCommand::DeclareLost { node: NodeId(1) })] {
         let (mut cluster, _) = placed(OnPartition::Auto, StateMachineVersion::V9);
         assert!(cluster.apply(forget()).is_err(), "the host is present");

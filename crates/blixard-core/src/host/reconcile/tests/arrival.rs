@@ -5,8 +5,7 @@ use blixard_model::lease_watchdog::ENV_RESERVED;
 use super::*;
 
 fn receive() -> Assignment {
-    let Intent::Run(run) = run(2, 1).intent else { unreachable!() };
-    Assignment { epoch: Epoch(2), intent: Intent::Receive(run) }
+    Assignment { epoch: Epoch(2), intent: Intent::Receive(Box::new(run_intent(1, spec(100)))) }
 }
 
 fn reserved() -> ObservedUnit {

@@ -1,10 +1,10 @@
 //! When a VM counts as healthy.
 
-use blixard_model::definition::CheckTarget;
+use blixard_model::definition::{CheckTarget, Health};
 use blixard_model::{Epoch, GenerationNumber};
 
-use super::{active, run, started, unit};
-use crate::fencing::assignment::{Assignment, Expectations, Intent};
+use super::{active, run, run_with, started, unit};
+use crate::fencing::assignment::{Assignment, Expectations, Intent, RunIntent};
 use crate::fixture::running;
 use crate::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
 use crate::model::{Diagnosis, HealthStatus, VmReport};
@@ -15,16 +15,23 @@ use crate::time::BootMillis;
 const PENDING: &str = "report at 1: running 1, pending";
 const HEALTHY: &str = "report at 1: running 1, healthy";
 
-/// A VM that must be active for 3 s, with a health deadline of 10 s.
-fn assigned(notify: bool, checks: bool) -> Assignment {
-    let Assignment { epoch, intent: Intent::Run(mut run) } = run(1, 1) else { panic!() };
-    run.spec.notify = notify;
-    run.spec.health.active_for_ms = 3000;
-    run.spec.health.deadline_ms = 10_000;
-    if checks {
+/// A VM that must be active for 3 s, with one check and a health deadline of 10 s.
+fn assigned_with(change: impl FnOnce(&mut RunIntent)) -> Assignment {
+    run_with(1, 1, |run| {
+        run.spec.health.active_for_ms = 3000;
+        run.spec.health.deadline_ms = 10_000;
         run.spec.health.checks = vec![CheckTarget::Tcp { address: "10.0.0.2:80".to_owned() }.into()];
-    }
-    Assignment { epoch, intent: Intent::Run(run) }
+        change(run);
+    })
+}
+
+fn assigned(notify: bool, has_checks: bool) -> Assignment {
+    assigned_with(|run| {
+        run.spec.notify = notify;
+        if !has_checks {
+            run.spec.health.checks.clear();
+        }
+    })
 }
 
 /// Started at 1000, and active since `since`.
@@ -40,7 +47,12 @@ fn check_at(now: u64, run: Assignment, unit: Option<ObservedUnit>, memory: VmMem
     super::check_at(now, Some(run), unit, memory, expected);
 }
 
-fn told(memory: VmMemory, health: HealthStatus) -> VmMemory {
+#[track_caller]
+fn check_active(now: u64, run: Assignment, memory: VmMemory, expected: &str) {
+    check_at(now, run, Some(active(1, 1)), memory, expected);
+}
+
+fn reported(memory: VmMemory, health: HealthStatus) -> VmMemory {
     VmMemory { acknowledged: Some((Epoch(1), running(1, health))), ..memory }
 }
 
@@ -51,7 +63,7 @@ fn unhealthy(reason: &str) -> String {
 #[test]
 fn runner_without_notify_must_stay_up() {
     let check = |now, expected: &str| {
-        check_at(now, assigned(false, false), Some(active(1, 1)), memory(Some(2000)), expected);
+        check_active(now, assigned(false, false), memory(Some(2000)), expected);
     };
     check(2000, PENDING);
     check(4999, PENDING);
@@ -62,8 +74,8 @@ fn runner_without_notify_must_stay_up() {
 #[test]
 fn pending_health_wakes_at_next_possible_change() {
     let check = |now, since, expected: &str| {
-        let memory = told(memory(since), HealthStatus::Pending);
-        check_at(now, assigned(false, false), Some(active(1, 1)), memory, expected);
+        let memory = reported(memory(since), HealthStatus::Pending);
+        check_active(now, assigned(false, false), memory, expected);
     };
     check(2000, Some(2000), "wait until 5000");
     check(9000, Some(9000), "wait until 11000");
@@ -86,13 +98,13 @@ fn vm_is_unhealthy_after_deadline_but_can_recover() {
     check_at(10_999, assigned(false, false), starts(), memory(None), PENDING);
     check_at(11_000, assigned(false, false), starts(), memory(None), &not_up);
     let not_long = unhealthy("did not stay up long enough before the health deadline");
-    let up = || Some(active(1, 1));
-    check_at(10_999, assigned(false, false), up(), memory(Some(9000)), PENDING);
-    check_at(11_000, assigned(false, false), up(), memory(Some(9000)), &not_long);
-    check_at(12_000, assigned(false, false), up(), memory(Some(9000)), HEALTHY);
+
+    check_active(10_999, assigned(false, false), memory(Some(9000)), PENDING);
+    check_active(11_000, assigned(false, false), memory(Some(9000)), &not_long);
+    check_active(12_000, assigned(false, false), memory(Some(9000)), HEALTHY);
     let reason = "did not stay up long enough before the health deadline".to_owned();
-    let known = told(memory(Some(9000)), HealthStatus::Unhealthy { reason: reason.into() });
-    check_at(11_000, assigned(false, false), up(), known, "wait until 12000");
+    let known = reported(memory(Some(9000)), HealthStatus::Unhealthy { reason: reason.into() });
+    check_active(11_000, assigned(false, false), known, "wait until 12000");
 }
 
 #[test]
@@ -118,16 +130,16 @@ fn adopted_unit_gets_full_deadline() {
         memory.running = memory.running.map(|started| Started { at: BootMillis(50_000), ..started });
         memory
     };
-    check_at(52_999, assigned(false, false), Some(active(1, 1)), found(50_000), PENDING);
-    check_at(53_000, assigned(false, false), Some(active(1, 1)), found(50_000), HEALTHY);
-    check_at(59_999, assigned(false, false), Some(active(1, 1)), found(58_000), PENDING);
+    check_active(52_999, assigned(false, false), found(50_000), PENDING);
+    check_active(53_000, assigned(false, false), found(50_000), HEALTHY);
+    check_active(59_999, assigned(false, false), found(58_000), PENDING);
 }
 
 #[test]
 fn deadline_ignores_start_of_other_generation() {
     let mut memory = started(1, 7);
     memory.active = Some(ActiveSpell { main_pid: Some(100), restarts: 0, since: BootMillis(50_000) });
-    check_at(50_000, assigned(false, false), Some(active(1, 1)), memory, PENDING);
+    check_active(50_000, assigned(false, false), memory, PENDING);
 }
 
 fn failed(reason: &str) -> Checks {
@@ -140,20 +152,14 @@ fn unhealthy_since(since: u64, was_healthy: bool) -> Checks {
 
 /// Memory of a VM whose status "unhealthy: refused" the servers have acknowledged.
 fn known_unhealthy(checks: Checks) -> VmMemory {
-    told(VmMemory { checks, ..memory(Some(2000)) }, HealthStatus::Unhealthy { reason: "refused".into() })
-}
-
-fn with_spec(change: impl FnOnce(&mut blixard_model::Definition)) -> Assignment {
-    let Assignment { epoch, intent: Intent::Run(mut run) } = assigned(false, true) else { panic!() };
-    change(&mut run.spec);
-    Assignment { epoch, intent: Intent::Run(run) }
+    reported(VmMemory { checks, ..memory(Some(2000)) }, HealthStatus::Unhealthy { reason: "refused".into() })
 }
 
 #[test]
 fn status_follows_verdict_of_checks() {
     let check = |now, checks, expected: &str| {
         let memory = VmMemory { checks, ..memory(Some(2000)) };
-        check_at(now, assigned(false, true), Some(active(1, 1)), memory, expected);
+        check_active(now, assigned(false, true), memory, expected);
     };
     check(4999, Checks::NotAsked, PENDING);
     check(5000, Checks::NotAsked, "probe 1");
@@ -168,35 +174,30 @@ fn status_follows_verdict_of_checks() {
 
 #[test]
 fn failing_checks_wake_plan_at_deadline() {
-    let pending = told(VmMemory { checks: failed("refused"), ..memory(Some(2000)) }, HealthStatus::Pending);
-    check_at(5100, assigned(false, true), Some(active(1, 1)), pending, "wait until 11000");
+    let pending =
+        reported(VmMemory { checks: failed("refused"), ..memory(Some(2000)) }, HealthStatus::Pending);
+    check_active(5100, assigned(false, true), pending, "wait until 11000");
 }
 
 #[test]
 fn reason_is_frozen_after_deadline() {
-    check_at(
-        12_000,
-        assigned(false, true),
-        Some(active(1, 1)),
-        known_unhealthy(failed("status 503")),
-        "wait",
-    );
+    check_active(12_000, assigned(false, true), known_unhealthy(failed("status 503")), "wait");
 }
 
 #[test]
 fn guest_with_agent_is_checked_by_default() {
-    let run = with_spec(|spec| {
-        spec.health.checks.clear();
-        spec.agent = Some("serial:agent.sock".parse().unwrap());
+    let run = assigned_with(|run| {
+        run.spec.health.checks.clear();
+        run.spec.agent = Some("serial:agent.sock".parse().unwrap());
     });
-    check_at(5000, run, Some(active(1, 1)), memory(Some(2000)), "probe 1");
+    check_active(5000, run, memory(Some(2000)), "probe 1");
 }
 
 #[test]
 fn restart_needs_option_and_earlier_success() {
     let check = |now, after_ms, memory, expected: &str| {
-        let run = with_spec(|spec| spec.health.restart_after_ms = after_ms);
-        check_at(now, run, Some(active(1, 1)), memory, expected);
+        let run = assigned_with(|run| run.spec.health.restart_after_ms = after_ms);
+        check_active(now, run, memory, expected);
     };
     let known = |was_healthy| known_unhealthy(unhealthy_since(20_000, was_healthy));
     check(24_999, Some(5000), known(true), "wait until 25000");
@@ -228,8 +229,7 @@ fn adopted_vm_is_not_reported_as_starting() {
         recorded: health.map(|health| (Epoch(1), running(1, health))),
         ..memory(Some(1000))
     };
-    let check =
-        |memory, expected| check_at(1000, assigned(false, false), Some(active(1, 1)), memory, expected);
+    let check = |memory, expected| check_active(1000, assigned(false, false), memory, expected);
     check(adopted(Some(HealthStatus::Healthy)), HEALTHY);
     check(adopted(Some(HealthStatus::Pending)), PENDING);
     check(adopted(None), "wait until 4000");
@@ -237,32 +237,28 @@ fn adopted_vm_is_not_reported_as_starting() {
 
 #[test]
 fn paused_guest_is_reported_and_not_restarted() {
-    let Assignment { epoch, intent: Intent::Run(mut run) } = assigned(false, true) else { panic!() };
-    run.spec.health.restart_after_ms = Some(1000);
-    let assignment = Assignment { epoch, intent: Intent::Run(run) };
+    let assignment = assigned_with(|run| run.spec.health.restart_after_ms = Some(1000));
     let checks =
         Checks::Unhealthy { reason: "no response".to_owned(), since: BootMillis(6000), was_healthy: true };
     let mut paused = VmMemory { checks, ..memory(Some(2000)) };
     assert!(paused.may_be_paused());
     assert!(paused.record_pause(Some(Pause::DiskFull), BootMillis(50_000)));
-    let check =
-        |memory, expected: &str| check_at(60_000, assignment.clone(), Some(active(1, 1)), memory, expected);
+    let check = |memory, expected: &str| check_active(60_000, assignment.clone(), memory, expected);
     check(paused.clone(), &unhealthy(&format!("paused: {}", Pause::DiskFull)));
-    let mut reported = told(paused, HealthStatus::paused(Pause::DiskFull));
-    check(reported.clone(), "wait");
+    let mut known = reported(paused, HealthStatus::paused(Pause::DiskFull));
+    check(known.clone(), "wait");
 
-    assert!(reported.record_pause(None, BootMillis(60_000)));
-    check(reported.clone(), "probe 1");
+    assert!(known.record_pause(None, BootMillis(60_000)));
+    check(known.clone(), "probe 1");
     // The time of the pause does not count against the health deadline.
-    check(VmMemory { checks: Checks::Failed { reason: "refused".to_owned() }, ..reported }, PENDING);
+    check(VmMemory { checks: failed("refused"), ..known }, PENDING);
 }
 
 #[test]
 fn new_daemon_keeps_a_recorded_pause_until_the_guest_runs() {
     let recorded = Some((Epoch(1), running(1, HealthStatus::paused(Pause::DiskFull))));
     let mut adopted = VmMemory { is_adopted: true, recorded, ..memory(Some(2000)) };
-    let check =
-        |memory, expected: &str| check_at(9000, assigned(false, false), Some(active(1, 1)), memory, expected);
+    let check = |memory, expected: &str| check_active(9000, assigned(false, false), memory, expected);
     check(adopted.clone(), "wait");
     assert!(adopted.record_pause(None, BootMillis(9000)));
     check(adopted, HEALTHY);
@@ -272,30 +268,21 @@ fn new_daemon_keeps_a_recorded_pause_until_the_guest_runs() {
 fn continued_unit_is_judged_by_the_new_checks_alone() {
     let Assignment { epoch, intent: Intent::Run(mut next) } = assigned(true, true) else { panic!() };
     (next.generation, next.continues) = (GenerationNumber(2), Some(GenerationNumber(1)));
-    let check = |checked: &blixard_model::definition::Health, checks, expected: &str| {
-        let memory = VmMemory {
-            checks,
-            checked: Some(checked.clone()),
-            ..told(memory(Some(2000)), HealthStatus::Healthy)
-        };
-        check_at(
-            3000,
-            Assignment { epoch, intent: Intent::Run(next.clone()) },
-            Some(active(1, 1)),
-            memory,
-            expected,
-        );
+    let check = |checked: &Health, checks, expected: &str| {
+        let healthy = reported(memory(Some(2000)), HealthStatus::Healthy);
+        let memory = VmMemory { checks, checked: Some(checked.clone()), ..healthy };
+        check_active(3000, Assignment { epoch, intent: Intent::Run(next.clone()) }, memory, expected);
     };
-    let (old, new) = (&blixard_model::definition::Health::default(), &next.spec.health);
+    let (old, new) = (&Health::default(), &next.spec.health);
     check(old, Checks::Passed, "probe 2");
     check(new, Checks::Passed, "report at 1: running 2, healthy");
-    check(new, Checks::Failed { reason: "refused".to_owned() }, "report at 1: running 2, unhealthy: refused");
+    check(new, failed("refused"), "report at 1: running 2, unhealthy: refused");
 }
 
 #[test]
 fn watch_of_a_unit_outlasts_the_deadline() {
     let waiting = VmMemory { checks: Checks::Waiting, ..memory(Some(2000)) };
-    check_at(20_000, assigned(true, true), Some(active(1, 1)), waiting, PENDING);
+    check_active(20_000, assigned(true, true), waiting, PENDING);
 }
 
 #[test]
@@ -304,13 +291,11 @@ fn diagnosis_precedes_health_if_the_leader_expects_one() {
     let mut memory =
         VmMemory { checks: Checks::Passed, diagnosis: Some(diagnosis.clone()), ..memory(Some(2000)) };
     let mut assignment = assigned(true, true);
-    check_at(3000, assignment.clone(), Some(active(1, 1)), memory.clone(), HEALTHY);
+    check_active(3000, assignment.clone(), memory.clone(), HEALTHY);
     let Intent::Run(run) = &mut assignment.intent else { panic!() };
     run.expectations = Some(Expectations::default());
-    check_at(3000, assignment.clone(), Some(active(1, 1)), memory.clone(), "report at 1: open ports {80}");
-    memory.accept_diagnosis(
-        Epoch(1),
-        VmReport::Diagnosed { generation: GenerationNumber(1), diagnosis: diagnosis.into() },
-    );
-    check_at(3000, assignment, Some(active(1, 1)), memory, HEALTHY);
+    check_active(3000, assignment.clone(), memory.clone(), "report at 1: open ports {80}");
+    let report = VmReport::Diagnosed { generation: GenerationNumber(1), diagnosis: diagnosis.into() };
+    memory.accept_diagnosis(Epoch(1), report);
+    check_active(3000, assignment, memory, HEALTHY);
 }

@@ -23,62 +23,21 @@ const VMS: [&str; 2] = ["web", "db"];
 
 #[derive(Debug, Clone)]
 enum Event {
-    Deploy {
-        vm: usize,
-        runner: usize,
-    },
-    Desire {
-        vm: usize,
-        desired: Desired,
-    },
-    Delete {
-        vm: usize,
-    },
-    Place {
-        vm: usize,
-        host: usize,
-    },
-    SendGrant {
-        host: usize,
-    },
-    TakeGrant {
-        host: usize,
-    },
-    Observe {
-        host: usize,
-    },
-    Plan {
-        host: usize,
-    },
-    Finish {
-        host: usize,
-        vm: usize,
-        good: bool,
-    },
-    /// Delivers the message at this index. Its reply may be lost, and it may be delivered again.
-    Deliver {
-        at: usize,
-        answered: bool,
-        again: bool,
-    },
-    Lose {
-        at: usize,
-    },
-    HangUp {
-        host: usize,
-    },
-    RestartDaemon {
-        host: usize,
-        done: bool,
-    },
-    UnitEnds {
-        host: usize,
-        vm: usize,
-        how: usize,
-    },
-    Tick {
-        ms: u64,
-    },
+    Deploy { vm: usize, runner: usize },
+    Desire { vm: usize, desired: Desired },
+    Delete { vm: usize },
+    Place { vm: usize, host: usize },
+    SendGrant { host: usize },
+    TakeGrant { host: usize },
+    Observe { host: usize },
+    Plan { host: usize },
+    Finish { host: usize, vm: usize, good: bool },
+    Deliver { at: usize, answered: bool, again: bool },
+    Lose { at: usize },
+    HangUp { host: usize },
+    RestartDaemon { host: usize, done: bool },
+    UnitEnds { host: usize, vm: usize, how: usize },
+    Tick { ms: u64 },
 }
 
 fn events() -> impl Strategy<Value = Event> {
@@ -152,8 +111,8 @@ impl Model {
             Event::Desire { vm, desired: wanted } => drop(self.cluster.apply(desired(VMS[vm], wanted))),
             Event::Delete { vm } => drop(self.cluster.apply(delete(VMS[vm]))),
             Event::Place { vm: at, host } => {
-                if let Some(of) = self.cluster.state.vms.get(&vm(VMS[at])) {
-                    let epoch = of.last_epoch.next().0;
+                if let Some(record) = self.cluster.state.vms.get(&vm(VMS[at])) {
+                    let epoch = record.last_epoch.next().0;
                     drop(self.cluster.apply(place(VMS[at], Self::node(host), epoch)));
                 }
             }
@@ -201,6 +160,7 @@ impl Model {
         }
     }
 
+    /// Delivers the message at this index. Its reply may be lost, and it may be delivered again.
     fn deliver(&mut self, at: usize, answered: bool, again: bool) {
         let Some(Message { command, request }) = self.wire.get(at).cloned() else { return };
         if again {
@@ -211,8 +171,8 @@ impl Model {
             self.wire.remove(at);
         }
         let accepted = self.cluster.apply_as(request, command.clone()).is_ok();
-        if let Command::Report { node, daemon: of, vm, epoch, report, .. } = command
-            && let Some(at) = (0..2).find(|at| NodeId(Self::node(*at)) == node && self.daemon(*at) == of)
+        if let Command::Report { node, daemon: sender, vm, epoch, report, .. } = command
+            && let Some(at) = (0..2).find(|at| NodeId(Self::node(*at)) == node && self.daemon(*at) == sender)
             && answered
             && self.hosts[at].open.get(&vm) == Some(&(epoch, report))
         {
@@ -247,10 +207,7 @@ impl Model {
             while !self.wire.is_empty() {
                 self.deliver(0, true, false);
             }
-            let plan = scheduler::plan(&self.cluster.state, UnixMillis(u64::MAX));
-            for decided in plan.placements {
-                self.cluster.ok(place(&decided.vm.to_string(), decided.node.0, decided.epoch.0));
-            }
+            self.cluster.place_all(scheduler::plan(&self.cluster.state, UnixMillis(u64::MAX)).placements);
             for host in 0..2 {
                 self.replace_superseded(host);
                 self.send_grant(host);
@@ -278,16 +235,16 @@ impl Model {
     }
 
     fn check_converged(&self) {
-        for (id, of) in &self.cluster.state.vms {
-            let Run::Placed { node, epoch, phase } = &of.run else {
-                assert!(!of.wanted(), "{id} should run: {:?}", of.run);
+        for (id, record) in &self.cluster.state.vms {
+            let Run::Placed { node, epoch, phase } = &record.run else {
+                assert!(!record.wanted(), "{id} should run: {:?}", record.run);
                 continue;
             };
             let unit = self.hosts[usize::try_from(node.0).unwrap() - 1].units.get(id);
-            let unit = unit.unwrap_or_else(|| panic!("{id} has no unit: {:?}", of.run));
-            assert!(of.wanted(), "{id} should not run");
-            assert_eq!((unit.epoch, unit.generation), (Some(*epoch), Some(of.target)));
-            let healthy = Phase::Running { generation: of.target, health: HealthStatus::Healthy };
+            let unit = unit.unwrap_or_else(|| panic!("{id} has no unit: {:?}", record.run));
+            assert!(record.wanted(), "{id} should not run");
+            assert_eq!((unit.epoch, unit.generation), (Some(*epoch), Some(record.target)));
+            let healthy = Phase::Running { generation: record.target, health: HealthStatus::Healthy };
             assert_eq!(*phase, healthy, "{id}");
         }
         let units = self.hosts.iter().map(|host| host.units.len()).sum::<usize>();
@@ -338,9 +295,9 @@ fn delayed_stop_report_cannot_cause_double_run() {
     model.step(&Event::Place { vm: 0, host: 0 });
     model.step(&Event::Desire { vm: 0, desired: Desired::Stopped });
     here(&mut model);
-    let said =
+    let is_stop_report =
         |message: &Message| matches!(message.command, Command::Report { report: VmReport::Stopped, .. });
-    assert_eq!(model.wire.iter().filter(|message| said(message)).count(), 1);
+    assert_eq!(model.wire.iter().filter(|message| is_stop_report(message)).count(), 1);
     // The stream breaks while the report is in flight. The same daemon reconnects, and is assigned the VM again.
     model.step(&Event::HangUp { host: 0 });
     model.step(&Event::Desire { vm: 0, desired: Desired::Running });

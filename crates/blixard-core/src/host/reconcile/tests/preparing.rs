@@ -4,15 +4,14 @@ use super::*;
 
 /// Generation 1 runs at epoch 1, with this prefetch state for its successor.
 fn memory(generation: u64, outcome: Option<PrefetchOutcome>) -> VmMemory {
-    let (epoch, generation) = (Epoch(1), GenerationNumber(generation));
-    VmMemory { prefetch: Some(Prefetch { epoch, generation, outcome }), ..started(1, 1) }
+    VmMemory { running: started(1, 1).running, ..prepared(1, generation, outcome) }
 }
 
 fn failed_at(at: u64) -> PrefetchOutcome {
     PrefetchOutcome::Failed { reason: "n2 is away".to_owned(), at: BootMillis(at) }
 }
 
-fn said(memory: VmMemory, last_error: Option<&str>) -> VmMemory {
+fn reported(memory: VmMemory, last_error: Option<&str>) -> VmMemory {
     let last_error = last_error.map(str::to_owned);
     acknowledged(memory, 1, VmReport::Preparing { generation: GenerationNumber(2), last_error })
 }
@@ -23,7 +22,7 @@ fn old_generation_stops_only_after_prefetch() {
     next(started(1, 1), "root 2 at 1 beside what runs");
     next(memory(2, None), "wait");
     next(memory(2, Some(PrefetchOutcome::Lacking)), "report at 1: preparing 2");
-    next(said(memory(2, Some(PrefetchOutcome::Lacking)), None), "fetch 2 at 1 beside what runs");
+    next(reported(memory(2, Some(PrefetchOutcome::Lacking)), None), "fetch 2 at 1 beside what runs");
     next(memory(2, Some(PrefetchOutcome::Ready)), "stop what is replaced");
 }
 
@@ -31,8 +30,12 @@ fn old_generation_stops_only_after_prefetch() {
 fn failed_prefetch_is_reported_and_retried() {
     let next = |now, memory, expected| check_at(now, Some(run(1, 2)), Some(active(1, 1)), memory, expected);
     next(500, memory(2, Some(failed_at(500))), "report at 1: preparing 2, failed: n2 is away");
-    next(500, said(memory(2, Some(failed_at(500))), Some("n2 is away")), "wait until 30500");
-    next(30_500, said(memory(2, Some(failed_at(500))), Some("n2 is away")), "fetch 2 at 1 beside what runs");
+    next(500, reported(memory(2, Some(failed_at(500))), Some("n2 is away")), "wait until 30500");
+    next(
+        30_500,
+        reported(memory(2, Some(failed_at(500))), Some("n2 is away")),
+        "fetch 2 at 1 beside what runs",
+    );
 }
 
 #[test]
@@ -46,21 +49,12 @@ fn prefetch_of_other_generation_is_ignored() {
 
 #[test]
 fn obsolete_prefetch_is_cancelled() {
-    check(
-        Some(stop(1)),
-        Some(active(1, 1)),
-        memory(2, None),
-        "prepare no more, make sure that 0 at 1 has ended: stopped on request",
-    );
-    check(None, Some(active(1, 1)), memory(2, None), "prepare no more, stop the orphan");
-    check(
-        Some(run(1, 2)),
-        Some(unit(1, 1, gone())),
-        memory(2, None),
-        "prepare no more, stop what is replaced",
-    );
-    check(Some(run(1, 2)), None, memory(2, None), "prepare no more, report at 1: starting 2");
-    check(Some(run(1, 2)), Some(active(1, 1)), memory(2, None), "wait");
+    let next = |assignment, unit, expected: &str| check(assignment, unit, memory(2, None), expected);
+    next(Some(stop(1)), Some(active(1, 1)), &format!("prepare no more, {STOP_REQUESTED}"));
+    next(None, Some(active(1, 1)), "prepare no more, stop the orphan");
+    next(Some(run(1, 2)), Some(unit(1, 1, gone())), "prepare no more, stop what is replaced");
+    next(Some(run(1, 2)), None, "prepare no more, report at 1: starting 2");
+    next(Some(run(1, 2)), Some(active(1, 1)), "wait");
 }
 
 #[test]
@@ -73,11 +67,8 @@ fn gc_root_is_kept_during_prefetch() {
 
 #[test]
 fn generation_that_awaits_a_snapshot_is_fetched_but_never_started() {
-    let mut held = run(1, 2);
-    let Intent::Run(intent) = &mut held.intent else { panic!() };
-    intent.orders.awaits_snapshot = true;
-    let ends = "make sure that 0 at 1 has ended: stopped on request";
+    let held = run_with(1, 2, |run| run.orders.awaits_snapshot = true);
     check(Some(held.clone()), Some(active(1, 1)), started(1, 1), "root 2 at 1 beside what runs");
-    check(Some(held.clone()), Some(active(1, 1)), memory(2, Some(PrefetchOutcome::Ready)), ends);
-    check(Some(held), None, started(1, 1), ends);
+    check(Some(held.clone()), Some(active(1, 1)), memory(2, Some(PrefetchOutcome::Ready)), STOP_REQUESTED);
+    check(Some(held), None, started(1, 1), STOP_REQUESTED);
 }

@@ -15,11 +15,6 @@ fn lacks(epoch: u64, generation: Option<u64>) -> StandbyCopy {
     StandbyCopy { epoch: Epoch(epoch), retained: [GenerationNumber(1)].into(), lacks: generation.map(wanted) }
 }
 
-fn prepared(epoch: u64, generation: u64, outcome: Option<PrefetchOutcome>) -> VmMemory {
-    let (epoch, generation) = (Epoch(epoch), GenerationNumber(generation));
-    VmMemory { prefetch: Some(Prefetch { epoch, generation, outcome }), ..nothing() }
-}
-
 /// The plan for these standby copies and assignments.
 fn next(
     copies: &[(&str, StandbyCopy)],
@@ -28,7 +23,7 @@ fn next(
     now: u64,
 ) -> String {
     let copies = copies.iter().map(|(name, copy)| (vm(name), copy.clone())).collect();
-    let assignments = assignments.iter().map(|(name, one)| (vm(name), one.clone())).collect();
+    let assignments = assignments.iter().map(|(name, assignment)| (vm(name), assignment.clone())).collect();
     let granted = AssignmentSet { assignments, copies, ..AssignmentSet::default() };
     let memory = memory.iter().map(|(name, memory)| (vm(name), memory.clone())).collect();
     shown(&plan(&granted, &BTreeMap::new(), &memory, BootMillis(now)))
@@ -39,11 +34,9 @@ fn standby_copy_is_fetched_reported_and_kept() {
     let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
     assert_eq!(web(nothing(), 0), "fetch 1 at 3 beside what runs");
     assert_eq!(web(prepared(3, 1, None), 0), "wait");
-    assert_eq!(web(prepared(3, 1, Some(PrefetchOutcome::Ready)), 0), "report at 3: copied 1");
-    assert_eq!(
-        web(acknowledged(prepared(3, 1, Some(PrefetchOutcome::Ready)), 3, copied(1, None)), 0),
-        "wait"
-    );
+    let ready = prepared(3, 1, Some(PrefetchOutcome::Ready));
+    assert_eq!(web(ready.clone(), 0), "report at 3: copied 1");
+    assert_eq!(web(acknowledged(ready, 3, copied(1, None)), 0), "wait");
     assert_eq!(next(&[("web", lacks(3, None))], &[], &[], 0), "wait", "the servers know that it is there");
 }
 
@@ -51,11 +44,11 @@ fn standby_copy_is_fetched_reported_and_kept() {
 fn failed_standby_copy_is_reported_and_retried() {
     let failed =
         || prepared(3, 1, Some(PrefetchOutcome::Failed { reason: "away".to_owned(), at: BootMillis(500) }));
-    let said = || acknowledged(failed(), 3, copied(1, Some("away")));
+    let reported = || acknowledged(failed(), 3, copied(1, Some("away")));
     let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
     assert_eq!(web(failed(), 500), "report at 3: no copy of 1: away");
-    assert_eq!(web(said(), 500), "wait until 30500");
-    assert_eq!(web(said(), 30_500), "fetch 1 at 3 beside what runs");
+    assert_eq!(web(reported(), 500), "wait until 30500");
+    assert_eq!(web(reported(), 30_500), "fetch 1 at 3 beside what runs");
 }
 
 #[test]
@@ -74,10 +67,10 @@ fn own_fetch_cancels_standby_prefetches() {
     let copies = ["a", "b"].map(|name| (name, lacks(1, Some(1))));
     let beside = |memory| [("a", prepared(1, 1, None)), ("b", prepared(1, 1, None)), ("web", memory)];
     let lacking = VmMemory { lacking: Some((Epoch(1), GenerationNumber(1))), ..nothing() };
-    let said = VmReport::Fetching { generation: GenerationNumber(1) };
+    let reported = VmReport::Fetching { generation: GenerationNumber(1) };
     let web = [("web", run(1, 1))];
     let next = |memory| next(&copies, &web, &beside(memory), 0);
-    assert_eq!(next(acknowledged(lacking, 1, said)), "prepare no more, prepare no more, fetch 1 at 1");
+    assert_eq!(next(acknowledged(lacking, 1, reported)), "prepare no more, prepare no more, fetch 1 at 1");
     assert_eq!(next(nothing()), "report at 1: starting 1", "the closure may already be here");
 }
 
@@ -91,8 +84,8 @@ fn retry_of_own_prefetch_keeps_standby_running() {
     let units = BTreeMap::from([(vm("web"), active(1, 1))]);
     let next = |outcome, last_error: Option<&str>| {
         let (generation, last_error) = (GenerationNumber(2), last_error.map(str::to_owned));
-        let said = VmReport::Preparing { generation, last_error };
-        let web_memory = acknowledged(prepared(1, 2, Some(outcome)), 1, said);
+        let reported = VmReport::Preparing { generation, last_error };
+        let web_memory = acknowledged(prepared(1, 2, Some(outcome)), 1, reported);
         let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), web_memory)]);
         shown(&plan(&granted, &units, &memory, BootMillis(30_000)))
     };

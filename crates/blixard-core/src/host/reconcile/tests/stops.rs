@@ -19,19 +19,18 @@ fn askable(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
 
 #[test]
 fn requested_stop_is_graceful() {
-    let told = "ask 100 for 3000 ms, make sure that 0 at 1 has ended: stopped on request";
+    let expected = "ask 100 for 3000 ms, make sure that 0 at 1 has ended: stopped on request";
     for state in [UnitState::Active, UnitState::Activating] {
-        check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), told);
+        check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), expected);
     }
     // Also for a unit that this daemon did not start.
-    check(Some(stop(1)), Some(askable(1, 1, UnitState::Active)), nothing(), told);
+    check(Some(stop(1)), Some(askable(1, 1, UnitState::Active)), nothing(), expected);
 }
 
 #[test]
 fn replaced_generation_stops_gracefully() {
     let asked = "ask 100 for 3000 ms, stop what is replaced";
-    let (epoch, generation, outcome) = (Epoch(1), GenerationNumber(2), Some(PrefetchOutcome::Ready));
-    let memory = VmMemory { prefetch: Some(Prefetch { epoch, generation, outcome }), ..started(1, 1) };
+    let memory = VmMemory { running: started(1, 1).running, ..prepared(1, 2, Some(PrefetchOutcome::Ready)) };
     check(Some(run(1, 2)), Some(askable(1, 1, UnitState::Active)), memory, asked);
 }
 
@@ -47,22 +46,20 @@ fn run_that_may_have_successor_is_killed_immediately() {
 
 #[test]
 fn no_graceful_stop_without_process() {
-    let told = "make sure that 0 at 1 has ended: stopped on request";
     for state in [UnitState::Deactivating, gone()] {
-        check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), told);
+        check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), STOP_REQUESTED);
     }
     // systemd is about to restart it.
     let pause = ObservedUnit { main_pid: None, ..askable(1, 1, UnitState::Activating) };
-    check(Some(stop(1)), Some(pause), started(1, 1), told);
+    check(Some(stop(1)), Some(pause), started(1, 1), STOP_REQUESTED);
 }
 
 #[test]
 fn incomplete_unit_environment_prevents_graceful_stop() {
-    let told = "make sure that 0 at 1 has ended: stopped on request";
     for name in [ENV_SHUTDOWN, ENV_STOP_TIMEOUT, ENV_STATE_DIR, ENV_RUNTIME_DIR] {
         let mut unit = askable(1, 1, UnitState::Active);
         unit.environment.remove(name);
-        check(Some(stop(1)), Some(unit), started(1, 1), told);
+        check(Some(stop(1)), Some(unit), started(1, 1), STOP_REQUESTED);
     }
 }
 
@@ -102,6 +99,5 @@ fn failure_reason_names_observed_exit() {
 #[test]
 fn forced_stop_skips_graceful_shutdown() {
     let kill = Assignment { epoch: Epoch(1), intent: Intent::Kill };
-    let expected = "make sure that 0 at 1 has ended: stopped on request";
-    check(Some(kill), Some(askable(1, 1, UnitState::Active)), started(1, 1), expected);
+    check(Some(kill), Some(askable(1, 1, UnitState::Active)), started(1, 1), STOP_REQUESTED);
 }

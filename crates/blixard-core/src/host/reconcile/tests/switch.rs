@@ -11,30 +11,18 @@ const RESTART: &str = "stop what is replaced";
 #[track_caller]
 fn after(record: SwitchRecord, wanted: u64, expected: &str) {
     let generation = GenerationNumber(wanted);
-    let mut assignment = run(1, wanted);
-    let Intent::Run(intent) = &mut assignment.intent else { panic!() };
-    intent.orders.switch =
-        Some(SwitchOrder { boot_key: "key".to_owned(), may_switch: true, is_proven: wanted == 1 });
+    let order = SwitchOrder { boot_key: "key".to_owned(), may_switch: true, is_proven: wanted == 1 };
+    let assignment = run_with(1, wanted, |run| run.orders.switch = Some(order));
     let unit = ObservedUnit {
         environment: [(ENV_BOOT_KEY.to_owned(), "key".to_owned())].into(),
         ..active(1, record.generation.0)
     };
-    let prefetch = Some(Prefetch { epoch: Epoch(1), generation, outcome: Some(PrefetchOutcome::Ready) });
-    let memory = VmMemory { switch: Some(record), prefetch, ..nothing() };
+    let memory = VmMemory { switch: Some(record), ..prepared(1, wanted, Some(PrefetchOutcome::Ready)) };
+    let next = |memory, expected: &str| check(Some(assignment.clone()), Some(unit.clone()), memory, expected);
     if expected.starts_with("switch") {
-        check(
-            Some(assignment.clone()),
-            Some(unit.clone()),
-            memory.clone(),
-            &format!("report at 1: preparing {wanted}"),
-        );
+        next(memory.clone(), &format!("report at 1: preparing {wanted}"));
     }
-    check(
-        Some(assignment),
-        Some(unit),
-        acknowledged(memory, 1, VmReport::Preparing { generation, last_error: None }),
-        expected,
-    );
+    next(acknowledged(memory, 1, VmReport::Preparing { generation, last_error: None }), expected);
 }
 
 fn record(phase: SwitchPhase) -> SwitchRecord {
@@ -51,11 +39,8 @@ fn interrupted_switch_is_repeated_only_in_the_same_guest() {
 #[test]
 fn pending_health_is_reported_only_after_a_crash() {
     after(record(SwitchPhase::Activated), 2, "wait until 120000");
-    after(
-        SwitchRecord { main_pid: Some(99), ..record(SwitchPhase::Activated) },
-        2,
-        "report at 1: running 2, pending",
-    );
+    let of_crashed_guest = SwitchRecord { main_pid: Some(99), ..record(SwitchPhase::Activated) };
+    after(of_crashed_guest, 2, "report at 1: running 2, pending");
 }
 
 #[test]

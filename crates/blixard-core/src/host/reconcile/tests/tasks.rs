@@ -5,9 +5,7 @@ use blixard_model::definition::VmKind;
 use super::*;
 
 fn task(epoch: u64, generation: u64) -> Assignment {
-    let Assignment { epoch, intent: Intent::Run(mut run) } = run(epoch, generation) else { panic!() };
-    run.spec.kind = VmKind::Task;
-    Assignment { epoch, intent: Intent::Run(run) }
+    run_with(epoch, generation, |run| run.spec.kind = VmKind::Task)
 }
 
 fn completed(epoch: u64, generation: u64) -> ObservedUnit {
@@ -24,14 +22,13 @@ fn completed_task_is_reported_and_not_restarted() {
     let over = Ended { epoch, generation, exit: Exit::Succeeded, reason: "".into() };
     let memory = VmMemory { ended: Some(over), ..nothing() };
     check(Some(task(1, 1)), None, memory.clone(), "report at 1: succeeded 1");
-    let said = acknowledged(memory, 1, VmReport::Succeeded { generation });
-    check(Some(task(1, 1)), None, said, "wait");
+    let reported = acknowledged(memory, 1, VmReport::Succeeded { generation });
+    check(Some(task(1, 1)), None, reported, "wait");
 }
 
 #[test]
 fn completion_of_unwanted_task_is_not_success() {
-    let sure = "make sure that 0 at 1 has ended: stopped on request";
-    check(Some(stop(1)), Some(completed(1, 1)), started(1, 1), sure);
+    check(Some(stop(1)), Some(completed(1, 1)), started(1, 1), STOP_REQUESTED);
     check(Some(task(1, 2)), Some(completed(1, 1)), started(1, 1), "stop what is replaced");
     check(Some(task(2, 1)), Some(completed(1, 1)), started(1, 1), "stop what is replaced");
     check(None, Some(completed(1, 1)), started(1, 1), "stop the orphan");

@@ -13,9 +13,9 @@ fn unreadable(epoch: u64, generation: Option<u64>) -> Assignment {
 
 #[test]
 fn running_vm_survives_unreadable_assignment() {
-    let said = format!("report at 1: preparing 2, failed: {REASON}");
+    let reported = format!("report at 1: preparing 2, failed: {REASON}");
     for state in [UnitState::Activating, UnitState::Active] {
-        check(Some(unreadable(1, Some(2))), Some(unit(1, 1, state.clone())), started(1, 1), &said);
+        check(Some(unreadable(1, Some(2))), Some(unit(1, 1, state.clone())), started(1, 1), &reported);
         check(Some(unreadable(1, None)), Some(unit(1, 1, state)), started(1, 1), "wait");
     }
     let (generation, last_error) = (GenerationNumber(2), Some(REASON.to_owned()));

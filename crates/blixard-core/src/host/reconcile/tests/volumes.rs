@@ -30,11 +30,11 @@ fn volumes_are_deleted_and_reported_in_turn() {
         let deleted = names.iter().map(|&(name, instance)| (name.parse().unwrap(), Epoch(instance)));
         VmMemory { deleted: deleted.collect(), ..memory }
     };
-    let said = |name: &str| VmReport::VolumeGone { volume: name.parse().unwrap() };
+    let gone_report = |name: &str| VmReport::VolumeGone { volume: name.parse().unwrap() };
     check(&going(), None, nothing(), "delete data of 1");
     check(&going(), None, gone(&[("data", 1)], nothing()), "report at 1: data gone");
-    let told = acknowledged(gone(&[("data", 1)], nothing()), 1, said("data"));
-    check(&going(), None, told, "delete more of 2");
+    let reported = acknowledged(gone(&[("data", 1)], nothing()), 1, gone_report("data"));
+    check(&going(), None, reported, "delete more of 2");
     // Another instance of the volume does not count.
     check(&going(), None, gone(&[("data", 7)], nothing()), "delete data of 1");
 }

@@ -54,22 +54,15 @@ impl Tracked {
     }
 
     fn due(&self) -> u64 {
-        let (state, name) = (&self.cluster.state, domain("a.test"));
-        state
-            .certificate_due(&name, state.ingress.policy.source_of(&name).unwrap().1, self.cluster.at)
-            .unwrap()
-            .0
+        let state = &self.cluster.state;
+        let name = domain("a.test");
+        let (_, supply) = state.ingress.policy.source_of(&name).unwrap();
+        state.certificate_due(&name, supply, self.cluster.at).unwrap().0
     }
 
     fn begin(&self) -> Command {
-        let attempt = self
-            .cluster
-            .state
-            .ingress
-            .certificates
-            .get(&domain("a.test"))
-            .map_or(0, |certificate| certificate.attempt)
-            + 1;
+        let certificate = self.cluster.state.ingress.certificates.get(&domain("a.test"));
+        let attempt = certificate.map_or(0, |certificate| certificate.attempt) + 1;
         Command::Ingress(IngressCommand::Begin { name: domain("a.test"), attempt, thumbprint: Some(KEY) })
     }
 
@@ -117,10 +110,8 @@ fn domain_adds_no_generation_and_leaves_with_its_vm() {
     net.start("web", 1, 1);
     net.ok(claim("web", &["*.c.test", "b.test", "a.test"]));
     assert_eq!((net.cluster.vm("web").generations.len(), net.copy.sites.len()), (1, 3));
-    assert_eq!(
-        (net.copy.host_name(&vm("web"), 80), net.copy.host_name(&vm("web"), 81)),
-        (Some(&domain("b.test")), None)
-    );
+    assert_eq!(net.copy.host_name(&vm("web"), 80), Some(&domain("b.test")));
+    assert_eq!(net.copy.host_name(&vm("web"), 81), None);
     assert!(net.cluster.state.access.policy.is_none());
     net.ok(delete("web"));
     net.ok(report(1, "web", 1, VmReport::Stopped));
@@ -138,10 +129,8 @@ fn domain_has_one_owner() {
         ("wiki", "two.shop.test", "another tenant"),
         ("shop/wiki", "*.test", "another tenant"),
     ] {
-        assert!(
-            net.refused(claim(name, &[wanted])).ends_with(&format!("it belongs to {owner}")),
-            "{name} {wanted}"
-        );
+        let refused = net.refused(claim(name, &[wanted]));
+        assert!(refused.ends_with(&format!("it belongs to {owner}")), "{name} {wanted}");
     }
     // One deployment can hand a domain over, and a deleted VM holds none.
     let both = deploy(["web", "wiki"].map(|name| definition(name, "a", listening("http", 80))).into());
@@ -176,17 +165,15 @@ fn old_replicas_serve_while_their_vm_becomes_a_group_and_the_port_is_renamed() {
 fn ingress_takes_no_port_and_gives_none_up() {
     let mut net = Tracked::with_domain();
     net.ok(add("old", publishing(Protocol::Tcp, 80)));
-    let report = NodeReport { proxy: Some(ProxyReport::default()), ..NodeReport::default() };
-    net.ok(Command::Network(NetworkCommand::Report { node: NodeId(1), report }));
+    net.ok(node_report(1, NodeReport { proxy: Some(ProxyReport::default()), ..NodeReport::default() }));
     net.ok(deploy(vec![definition("old", "b", publishing(Protocol::Tcp, 80))]));
     assert!(net.refused(add("new", publishing(Protocol::Tcp, 443))).ends_with("the ingress uses it"));
     net.ok(add("new", publishing(Protocol::Udp, 443)));
     // A host gets keys only by its name, which it then cannot take by itself.
     assert!(net.copy.proxy.key_holders.is_empty());
     net.ok(acme(SERVER, r#", "nodes": ["n1"]"#));
-    assert!(
-        net.copy.proxy.key_holders.contains(&NodeId(1)) && net.cluster.state.reserves(&"n1".parse().unwrap())
-    );
+    assert!(net.copy.proxy.key_holders.contains(&NodeId(1)));
+    assert!(net.cluster.state.reserves(&"n1".parse().unwrap()));
     net.ok(lost(1));
     assert!(net.copy.proxy.hosts.is_empty());
 }
@@ -256,10 +243,8 @@ fn limit_applies_before_its_generation_starts() {
     let limited =
         |egress| Definition { network: Some(Network { egress, ..Network::default() }), ..networked() };
     net.ok(policy(r#"{"tenants": {"default": {"allow": {"egress": "none"}}}}"#));
-    assert!(
-        net.refused(add("new", limited(Some(Egress::Internet))))
-            .contains("outbound connections to the Internet")
-    );
+    let refused = net.refused(add("new", limited(Some(Egress::Internet))));
+    assert!(refused.contains("outbound connections to the Internet"));
     assert!(net.refused(add("new", spec(100))).contains("outbound connections"));
     net.ok(add("web", limited(Some(Egress::Internet))));
     net.ok(add("web", limited(Some(Egress::None))));
@@ -294,16 +279,9 @@ fn rate_limit_holds_until_the_authority_changes() {
     net.ok(claim("web", &["a.test"]));
     net.ok(net.begin());
     let end = net.cluster.at.0 + 2 * DAY;
-    let failure = OrderFailure {
-        reason: "no".into(),
-        has_reached_authority: true,
-        limited_until: Some(UnixMillis(end)),
-    };
-    net.ok(Command::Ingress(IngressCommand::End {
-        name: domain("a.test"),
-        attempt: 1,
-        result: Err(failure),
-    }));
+    let limited_until = Some(UnixMillis(end));
+    let result = Err(OrderFailure { reason: "no".into(), has_reached_authority: true, limited_until });
+    net.ok(Command::Ingress(IngressCommand::End { name: domain("a.test"), attempt: 1, result }));
     assert!(net.refused(renew()).contains("limits"));
     net.ok(acme(SERVER, r#", "certificates": {"a.test": {"dnsProvider": "exec"}}"#));
     assert_eq!(net.due(), end);

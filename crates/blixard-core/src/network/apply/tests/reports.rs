@@ -2,12 +2,21 @@
 
 use super::*;
 use crate::cluster::state::version::StateMachineVersion;
+use crate::fixture::daemon;
 use crate::model::{PortConflict, REPORT_ENTRIES_MAX};
 
 fn report_addresses(node: u64, count: usize) -> Command {
     let addresses = (0xc000_0200..).map(Ipv4Addr::from_bits).take(count).collect();
-    let report = NodeReport { addresses, ..NodeReport::default() };
-    Command::Network(NetworkCommand::Report { node: NodeId(node), report })
+    node_report(node, NodeReport { addresses, ..NodeReport::default() })
+}
+
+fn conflict(port: u16) -> PortConflict {
+    PortConflict { protocol: Protocol::Tcp, port, address: Ipv4Addr::LOCALHOST, uid: 0, privileged: true }
+}
+
+fn report_conflicts(ports: &[u16]) -> Command {
+    let conflicts = ports.iter().copied().map(conflict).collect();
+    node_report(1, NodeReport { conflicts, ..NodeReport::default() })
 }
 
 #[test]
@@ -24,14 +33,10 @@ fn map_has_the_addresses_of_every_role() {
 fn node_with_a_stopped_daemon_is_stale_from_the_next_deployment() {
     let mut cluster = Tracked::created_at(StateMachineVersion::V12);
     let is_stale = |cluster: &Tracked| cluster.copy.nodes[&NodeId(2)].is_stale;
-    let with_lease =
-        |start| session(2, start, crate::model::NodeFacts { restart_lease_ms: 60_000, ..facts(4096) });
+    let with_lease = |start| session(2, start, NodeFacts { restart_lease_ms: 60_000, ..facts(4096) });
     cluster.ok(add("web", publishing(Protocol::Tcp, 8080)));
     cluster.ok(with_lease(2));
-    cluster.ok(Command::Fence(FenceCommand::ExtendLease {
-        node: NodeId(2),
-        daemon: crate::fixture::daemon(2, 2),
-    }));
+    cluster.ok(Command::Fence(FenceCommand::ExtendLease { node: NodeId(2), daemon: daemon(2, 2) }));
     assert!(!is_stale(&cluster));
     cluster.ok(add("web", networked()));
     assert!(is_stale(&cluster));
@@ -52,20 +57,11 @@ fn report_is_bounded_and_needs_version_10() {
 fn events_record_each_conflict_once() {
     let mut net = Tracked::created_at(StateMachineVersion::V10);
     let (node, since) = (NodeId(1), net.cluster.state.applied.revision());
-    let on = |port| PortConflict {
-        protocol: Protocol::Tcp,
-        port,
-        address: Ipv4Addr::LOCALHOST,
-        uid: 0,
-        privileged: true,
-    };
-    for ports in [[53, 80], [80, 443]] {
-        let report = NodeReport { conflicts: ports.map(on).into(), ..NodeReport::default() };
-        net.ok(Command::Network(NetworkCommand::Report { node, report }));
-    }
+    net.ok(report_conflicts(&[53, 80]));
+    net.ok(report_conflicts(&[80, 443]));
     let events = net.cluster.state.events_after(since).unwrap().map(|event| event.kind.clone());
-    let began = |port| EventKind::PortConflict { node, conflict: on(port) };
-    let ended = EventKind::PortConflictEnded { node, conflict: on(53) };
+    let began = |port| EventKind::PortConflict { node, conflict: conflict(port) };
+    let ended = EventKind::PortConflictEnded { node, conflict: conflict(53) };
     assert_eq!(events.collect::<Vec<_>>(), [began(53), began(80), ended, began(443)]);
 }
 
@@ -73,19 +69,6 @@ fn events_record_each_conflict_once() {
 fn conflict_on_a_published_port_is_a_problem() {
     let mut net = Tracked::created_at(StateMachineVersion::V11);
     net.ok(add("web", publishing(Protocol::Tcp, 80)));
-    let conflict = PortConflict {
-        protocol: Protocol::Tcp,
-        port: 80,
-        address: Ipv4Addr::LOCALHOST,
-        uid: 0,
-        privileged: true,
-    };
-    let reported = |conflicts| {
-        Command::Network(NetworkCommand::Report {
-            node: NodeId(1),
-            report: NodeReport { conflicts, ..NodeReport::default() },
-        })
-    };
-    net.ok(reported([conflict].into()));
-    net.cluster.clears(crate::problems::Kind::PortConflict, "node n1 has a conflict", reported([].into()));
+    net.ok(report_conflicts(&[80]));
+    net.cluster.clears(crate::problems::Kind::PortConflict, "node n1 has a conflict", report_conflicts(&[]));
 }

@@ -4,29 +4,27 @@ use std::assert_matches;
 
 use blixard_model::{GenerationNumber, NodeId};
 
-use crate::fencing::assignment::{Intent, assignments_of};
-use crate::fixture::{Cluster, copied, place, register, report, running, spec, standby, vm};
+use crate::fencing::assignment::assignments_of;
+use crate::fixture::{Cluster, copied, place, register, report, spec, standby, vm};
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
-use crate::model::{ClosurePresence, HealthStatus, Role, Standby};
+use crate::model::{ClosurePresence, Role, Standby};
 
 /// `web` runs on host 1 of four.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000), (4, 1000)]);
-    cluster.deploy("web", "a", spec(100));
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, spec(100));
     cluster
 }
 
 /// The standby hosts, newest first, with the generations that each has and must fetch.
 fn shown(cluster: &Cluster) -> String {
-    let each = |one: &Standby| {
-        let has: Vec<_> = one.has.iter().map(ToString::to_string).collect();
-        let set = assignments_of(&cluster.state, one.node);
+    let each = |standby: &Standby| {
+        let has: Vec<_> = standby.has.iter().map(ToString::to_string).collect();
+        let set = assignments_of(&cluster.state, standby.node);
         let lacks = set.copies[&vm("web")].lacks.as_ref();
         let lacks = lacks.map_or_default(|lacks| format!(" gets {}", lacks.generation));
-        format!("{}:{}{lacks}", one.node, has.join("+"))
+        format!("{}:{}{lacks}", standby.node, has.join("+"))
     };
     cluster.vm("web").standbys.iter().map(each).collect::<Vec<_>>().join(", ")
 }
@@ -75,9 +73,7 @@ fn standby_becomes_host_or_source_after_failover() {
     let elsewhere = |node| {
         let mut cluster = cluster.clone();
         cluster.ok(place("web", node, 2));
-        let assigned = assignments_of(&cluster.state, NodeId(node)).assignments.remove(&vm("web")).unwrap();
-        let Intent::Run(run) = assigned.intent else { panic!("it should run") };
-        (shown(&cluster), run.sources)
+        (shown(&cluster), cluster.assigned_run("web", node).sources)
     };
     assert_eq!(elsewhere(3), ("2:1".to_owned(), vec![NodeId(2), NodeId(1)]));
     assert_eq!(elsewhere(2), (String::new(), vec![NodeId(1)]));

@@ -4,8 +4,8 @@ use blixard_model::definition::VolumeKind;
 use blixard_model::{Definition, NodeId};
 
 use super::*;
-use crate::fixture::{Cluster, desired, place, report, running, spec, vm, volume};
-use crate::model::command::{Command, FenceCommand, PlacementCommand};
+use crate::fixture::{Cluster, desired, place, report, running, set_eligibility, spec, vm, volume};
+use crate::model::command::{Command, PlacementCommand};
 use crate::model::rejection::Rejection;
 use crate::model::{Desired, Eligibility, HealthStatus, MOVES_MAX, VmReport};
 use crate::scheduler;
@@ -16,8 +16,7 @@ fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400)]);
     for name in ["a", "b", "c", "d"] {
         cluster.deploy(name, name, spec(100));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.start_on(name, 1, 1);
     }
     cluster
 }
@@ -58,10 +57,7 @@ fn copied(cluster: &Cluster) -> RebalanceStep {
 fn starts_elsewhere(cluster: &mut Cluster, name: &str) {
     cluster.ok(report(1, name, 1, VmReport::Stopped));
     let placed = scheduler::plan(&cluster.state, UnixMillis(0)).placements;
-    assert_eq!(
-        placed.iter().map(|one| (one.vm.clone(), one.node)).collect::<Vec<_>>(),
-        [(vm(name), NodeId(2))]
-    );
+    assert_eq!(placed, [scheduler::PlacementDecision { vm: vm(name), node: NodeId(2), epoch: Epoch(2) }]);
     cluster.ok(place(name, 2, 2));
     cluster.ok(report(2, name, 2, running(1, HealthStatus::Pending)));
 }
@@ -71,8 +67,7 @@ fn vm_placed_again_since_planning_is_skipped() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b"], 1);
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
-    cluster.ok(place("a", 1, 2));
-    cluster.ok(report(1, "a", 2, running(1, HealthStatus::Healthy)));
+    cluster.start_on("a", 1, 2);
     assert_eq!(copied(&cluster), due(&["b"]));
 }
 
@@ -138,8 +133,7 @@ fn rebalance_ends_when_all_moves_are_obsolete() {
 fn move_without_destination_is_skipped() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a"], 1);
-    let cordon = FenceCommand::SetEligibility { node: NodeId(2), eligibility: Eligibility::Cordoned };
-    cluster.ok(Command::Fence(cordon));
+    cluster.ok(set_eligibility(2, Eligibility::Cordoned));
     assert_eq!(copied(&cluster), RebalanceStep::End, "it would only be restarted");
 }
 
@@ -151,10 +145,9 @@ fn move_after_drain_or_rebalance_is_rejected() {
     begin(&mut cluster, &["a", "b"], 2);
     cluster.ok(end());
     assert_eq!(cluster.apply(moved("a", 1)), Err(not_leaving.clone()));
-    let eligibility =
-        |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
-    cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
-    cluster.ok(eligibility(Eligibility::Open));
+
+    cluster.ok(set_eligibility(1, Eligibility::Draining { max_parallel: 1, deadline: None }));
+    cluster.ok(set_eligibility(1, Eligibility::Open));
     assert_eq!(cluster.apply(moved("a", 1)), Err(not_leaving));
     assert!(cluster.vm("a").should_keep_placement());
 }
@@ -180,9 +173,7 @@ fn rebalance_must_name_existing_placements() {
 #[test]
 fn moved_vm_avoids_its_previous_host() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 300)]);
-    cluster.deploy("a", "a", spec(100));
-    cluster.ok(place("a", 1, 1));
-    cluster.ok(report(1, "a", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("a", 1, spec(100));
     begin(&mut cluster, &["a"], 1);
     cluster.ok(moved("a", 1));
     starts_elsewhere(&mut cluster, "a");
@@ -191,12 +182,11 @@ fn moved_vm_avoids_its_previous_host() {
 #[test]
 fn stuck_vm_does_not_block_rebalance() {
     let mut cluster = cluster();
-    let eligibility =
-        |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
+
     // A VM that a drain moved and that is not up yet does not count.
-    cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
+    cluster.ok(set_eligibility(1, Eligibility::Draining { max_parallel: 1, deadline: None }));
     cluster.ok(moved("d", 1));
-    cluster.ok(eligibility(Eligibility::Open));
+    cluster.ok(set_eligibility(1, Eligibility::Open));
     begin(&mut cluster, &["a", "b"], 1);
     assert_eq!(copied(&cluster), due(&["a"]));
     // Nor does a VM that waits for the host of its volume.
@@ -234,8 +224,7 @@ fn rebalance_picks_emptiest_host_over_standby() {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400), (3, 400)]);
     for (name, host) in [("a", 1), ("b", 1), ("c", 2)] {
         cluster.deploy(name, name, spec(100));
-        cluster.ok(place(name, host, 1));
-        cluster.ok(report(host, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.start_on(name, host, 1);
     }
     let copy = |node| StandbyChange { vm: vm("a"), epoch: Epoch(1), node: Some(NodeId(node)) };
     cluster.copy(&copy(2), None);
@@ -245,5 +234,5 @@ fn rebalance_picks_emptiest_host_over_standby() {
     cluster.ok(moved("a", 1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     let placements = scheduler::plan(&cluster.state, UnixMillis(0)).placements;
-    assert_eq!(placements.iter().map(|one| one.node).collect::<Vec<_>>(), [NodeId(3)]);
+    assert_eq!(placements.iter().map(|placement| placement.node).collect::<Vec<_>>(), [NodeId(3)]);
 }

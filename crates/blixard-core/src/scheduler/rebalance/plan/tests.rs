@@ -3,13 +3,16 @@
 use std::fmt::Write as _;
 
 use blixard_model::Definition;
-use blixard_model::definition::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind};
+use blixard_model::definition::{ConstraintOperator, LABEL_NODE, VolumeKind};
 use proptest::prelude::*;
 
 use super::*;
-use crate::fixture::{Cluster, deploy_replicas, facts, place, report, running, session, spec, volume};
+use crate::fixture::{
+    Cluster, constraint, daemon, deploy_replicas, facts, place, report, report_of, running, session,
+    set_eligibility, spec, volume,
+};
 use crate::model::VmReport;
-use crate::model::command::{Command, FenceCommand, PlacementCommand};
+use crate::model::command::{Command, PlacementCommand};
 use crate::scheduler;
 use crate::scheduler::rebalance::execute::{RebalanceStep, next};
 use crate::time::UnixMillis;
@@ -17,15 +20,14 @@ use crate::time::UnixMillis;
 /// Deploys and places a healthy VM.
 fn runs(cluster: &mut Cluster, name: &str, node: u64, spec: Definition) {
     cluster.deploy(name, name, spec);
-    cluster.ok(place(name, node, 1));
-    cluster.ok(report(node, name, 1, running(1, HealthStatus::Healthy)));
+    cluster.start_on(name, node, 1);
 }
 
 fn shown(cluster: &Cluster) -> String {
     let plan = plan(&cluster.state);
     let mut out = String::new();
-    for one in &plan.moves {
-        let _ = writeln!(out, "{} n{} -> n{}: {}", one.vm, one.from.0, one.to.0, one.reason);
+    for step in &plan.moves {
+        let _ = writeln!(out, "{} n{} -> n{}: {}", step.vm, step.from.0, step.to.0, step.reason);
     }
     for (node, (now, then)) in &plan.hosts {
         let _ = write!(out, "n{} {now} -> {then}; ", node.0);
@@ -66,17 +68,10 @@ fn vm_leaves_host_that_no_longer_matches() {
     labelled(&mut cluster, 1, 2, "a");
     labelled(&mut cluster, 2, 2, "a");
     let mut choosy = spec(10);
-    let (label, operator, values) = ("zone".to_owned(), ConstraintOperator::In, vec!["a".to_owned()]);
-    choosy.placement.constraints = vec![Constraint { label, operator, values }];
+    choosy.placement.constraints = vec![constraint("zone", ConstraintOperator::In, &["a"])];
     cluster.deploy("web", "web", choosy);
     cluster.ok(place("web", 1, 1));
-    cluster.ok(crate::fixture::report_of(
-        1,
-        crate::fixture::daemon(1, 2),
-        "web",
-        1,
-        running(1, HealthStatus::Healthy),
-    ));
+    cluster.ok(report_of(1, daemon(1, 2), "web", 1, running(1, HealthStatus::Healthy)));
     assert_eq!(plan(&cluster.state).moves, []);
     labelled(&mut cluster, 1, 3, "b");
     insta::assert_snapshot!(shown(&cluster), @"
@@ -112,8 +107,7 @@ fn replicas_on_one_host_are_spread() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     cluster.ok(deploy_replicas("web", 3, "web", &spec(10)));
     for name in ["web-0", "web-1", "web-2"] {
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.start_on(name, 1, 1);
     }
     let destinations: Vec<_> = plan(&cluster.state).moves.iter().map(|planned| planned.to).collect();
     assert_eq!(destinations, [NodeId(2), NodeId(3)]);
@@ -124,9 +118,7 @@ fn preference_outranks_memory_balance() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let prefers = |memory_mib| {
         let mut spec = spec(memory_mib);
-        let (label, operator, values) =
-            (LABEL_NODE.to_owned(), ConstraintOperator::In, vec!["n2".to_owned()]);
-        spec.placement.preferences = vec![Constraint { label, operator, values }];
+        spec.placement.preferences = vec![constraint(LABEL_NODE, ConstraintOperator::In, &["n2"])];
         spec
     };
     runs(&mut cluster, "a", 1, prefers(100));
@@ -158,15 +150,14 @@ fn cordoned_host_neither_loses_nor_gains_vms() {
     runs(&mut cluster, "a", 1, spec(400));
     runs(&mut cluster, "b", 1, spec(400));
     for node in [1, 2] {
-        let cordon = FenceCommand::SetEligibility { node: NodeId(node), eligibility: Eligibility::Cordoned };
-        cluster.ok(Command::Fence(cordon));
+        cluster.ok(set_eligibility(node, Eligibility::Cordoned));
     }
     insta::assert_snapshot!(shown(&cluster), @"n3 0 % -> 0 %;");
 }
 
 /// Executes a rebalance as the leader and the hosts would. Returns where each VM went.
 fn carry_out(cluster: &mut Cluster, moves: &[Move]) -> Vec<(VmId, NodeId)> {
-    let named = moves.iter().map(|one| (one.vm.clone(), one.epoch)).collect();
+    let named = moves.iter().map(|step| (step.vm.clone(), step.epoch)).collect();
     cluster.ok(Command::Placement(PlacementCommand::Rebalance { moves: named, max_parallel: 1 }));
     let mut went = Vec::new();
     loop {
@@ -189,11 +180,12 @@ fn carry_out(cluster: &mut Cluster, moves: &[Move]) -> Vec<(VmId, NodeId)> {
             let name = id.to_string();
             cluster.ok(Command::MoveVm { vm: id.clone(), epoch });
             cluster.ok(report(from, &name, epoch.0, VmReport::Stopped));
-            for one in scheduler::plan(&cluster.state, UnixMillis(0)).placements {
-                assert_eq!(one.vm, id);
-                cluster.ok(place(&name, one.node.0, one.epoch.0));
-                cluster.ok(report(one.node.0, &name, one.epoch.0, running(1, HealthStatus::Healthy)));
-                went.push((one.vm, one.node));
+            for scheduler::PlacementDecision { vm, node, epoch } in
+                scheduler::plan(&cluster.state, UnixMillis(0)).placements
+            {
+                assert_eq!(vm, id);
+                cluster.start_on(&name, node.0, epoch.0);
+                went.push((vm, node));
             }
         }
     }
@@ -207,9 +199,9 @@ proptest! {
     ) {
         let hosts: Vec<_> = memories.iter().zip(1..).map(|(&memory, node)| (node, memory)).collect();
         let mut cluster = Cluster::with_hosts(&hosts);
-        for (at, (node, memory, affinity_index)) in vms.into_iter().enumerate() {
+        for (at, (node, memory, role)) in vms.into_iter().enumerate() {
             let mut spec = spec(memory * 10);
-            match affinity_index {
+            match role {
                 1 => drop(spec.placement.anti_affinity.insert("app".to_owned(), "x".to_owned())),
                 2 => drop(spec.labels.insert("app".to_owned(), "x".to_owned())),
                 _ => {}
@@ -223,22 +215,22 @@ proptest! {
             }
         }
         let planned = plan(&cluster.state);
-        let mut names: Vec<_> = planned.moves.iter().map(|one| one.vm.clone()).collect();
-        let predicted: Vec<_> = planned.moves.iter().map(|one| (one.vm.clone(), one.to)).collect();
+        let mut names: Vec<_> = planned.moves.iter().map(|step| step.vm.clone()).collect();
+        let predicted: Vec<_> = planned.moves.iter().map(|step| (step.vm.clone(), step.to)).collect();
         names.sort();
         names.dedup();
         prop_assert_eq!(names.len(), planned.moves.len(), "a VM moves twice");
-        prop_assert!(planned.moves.iter().all(|one| one.from != one.to));
+        prop_assert!(planned.moves.iter().all(|step| step.from != step.to));
         if planned.moves.is_empty() {
             return Ok(());
         }
         let worst = |of: fn(&(Share, Share)) -> Share| planned.hosts.values().map(of).max();
-        let for_room = planned.moves.iter().all(|one| matches!(one.reason, MoveReason::FreeCapacity { .. }));
+        let for_room = planned.moves.iter().all(|step| matches!(step.reason, MoveReason::FreeCapacity { .. }));
         prop_assert!(!for_room || worst(|share| share.1) <= worst(|share| share.0), "it is no better");
         prop_assert_eq!(carry_out(&mut cluster, &planned.moves), predicted);
         prop_assert!(cluster.state.rebalancing.is_none());
         let then: BTreeMap<_, _> = plan(&cluster.state).hosts.iter().map(|(&node, share)| (node, share.0)).collect();
-        let said: BTreeMap<_, _> = planned.hosts.iter().map(|(&node, share)| (node, share.1)).collect();
-        prop_assert_eq!(then, said, "the hosts' utilisation differs from the plan");
+        let promised: BTreeMap<_, _> = planned.hosts.iter().map(|(&node, share)| (node, share.1)).collect();
+        prop_assert_eq!(then, promised, "the hosts' utilisation differs from the plan");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::super::super::*;
 use super::super::gone;
+use crate::fixture::observed_unit;
 use crate::ports::units::UnitState;
 
 #[derive(Debug, Default)]
@@ -44,13 +45,13 @@ impl Host {
 
     /// Handles the reply to the outstanding report.
     pub(super) fn hear(&mut self, vm: &VmId, accepted: bool) {
-        let said = self.open.remove(vm);
+        let sent = self.open.remove(vm);
         if !accepted {
             self.refused.insert(vm.clone());
             return;
         }
         let memory = self.memory.entry(vm.clone()).or_default();
-        (memory.work, memory.acknowledged) = (Work::Idle, said);
+        (memory.work, memory.acknowledged) = (Work::Idle, sent);
     }
 
     pub(super) fn observe(&mut self, now: u64) {
@@ -204,16 +205,8 @@ impl Host {
         match action {
             Action::Start { epoch, run } if good => {
                 self.pid += 1;
-                let unit = ObservedUnit {
-                    vm: vm.clone(),
-                    epoch: Some(*epoch),
-                    generation: Some(run.generation),
-                    state: UnitState::Active,
-                    last_exit: None,
-                    restarts: 0,
-                    main_pid: Some(self.pid),
-                    environment: BTreeMap::new(),
-                };
+                let started = observed_unit(epoch.0, run.generation.0, UnitState::Active);
+                let unit = ObservedUnit { vm: vm.clone(), main_pid: Some(self.pid), ..started };
                 assert_eq!(self.units.insert(vm.clone(), unit), None, "{vm} runs already");
             }
             Action::Stop(_) if good => drop(self.units.remove(vm)),
