@@ -107,16 +107,15 @@ fn change(change: VmChange) -> v1::VmChange {
     }
 }
 
-/// Builds the API event that tells the client that its deployment has been committed. The caller sets the
-/// number of the record.
-pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent {
+/// Builds the API event that tells the client that its deployment has been committed as the record `number`.
+pub fn accepted(deployment: DeploymentId, number: u64, vms: &[DeployedVm]) -> v1::DeployEvent {
     let vm = |vm: &DeployedVm| v1::DeployedVm {
         vm: vm.vm.to_string(),
         generation: vm.generation.0,
         change: change(vm.change).into(),
     };
     let vms = vms.iter().map(vm).collect();
-    let accepted = deploy_event::Accepted { deployment_id: deployment.to_string(), vms, number: 0 };
+    let accepted = deploy_event::Accepted { deployment_id: deployment.to_string(), vms, number };
     v1::DeployEvent { event: Some(deploy_event::Event::Accepted(accepted)) }
 }
 

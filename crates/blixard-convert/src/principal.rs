@@ -20,7 +20,7 @@ pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
 
 /// Returns the user that a forwarded gRPC call claims to act for, or `None` if its metadata names none.
 /// Fails if the value is not of the form `node/uid` or `user:NAME`.
-pub fn told_principal(metadata: &MetadataMap) -> Result<Option<Principal>, tonic::Status> {
+pub fn claimed_principal(metadata: &MetadataMap) -> Result<Option<Principal>, tonic::Status> {
     let Some(value) = metadata.get(PRINCIPAL) else { return Ok(None) };
     let text = value.to_str().ok().and_then(|text| {
         if let Some(user) = text.strip_prefix("user:") {
@@ -41,16 +41,16 @@ mod tests {
     #[test]
     fn only_user_principals_round_trip_through_metadata() {
         let mut metadata = MetadataMap::new();
-        assert_eq!(told_principal(&metadata).unwrap(), None);
+        assert_eq!(claimed_principal(&metadata).unwrap(), None);
         let user = Principal::User { node: NodeId(12), uid: 1000 };
         metadata.insert(PRINCIPAL, principal_value(user).unwrap());
-        assert_eq!(told_principal(&metadata).unwrap(), Some(user));
+        assert_eq!(claimed_principal(&metadata).unwrap(), Some(user));
         let named = Principal::Named { user: "ci".parse().unwrap() };
         metadata.insert(PRINCIPAL, principal_value(named).unwrap());
-        assert_eq!(told_principal(&metadata).unwrap(), Some(named));
+        assert_eq!(claimed_principal(&metadata).unwrap(), Some(named));
         for other in ["", "user:", "user:A", "12", "12/", "/1000", "a/1", "1/-1", "1/1/1"] {
             metadata.insert(PRINCIPAL, other.parse().unwrap());
-            assert!(told_principal(&metadata).is_err(), "{other}");
+            assert!(claimed_principal(&metadata).is_err(), "{other}");
         }
         assert!(principal_value(Principal::TokenHolder).is_none());
     }

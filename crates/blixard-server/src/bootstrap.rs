@@ -56,8 +56,8 @@ pub(crate) async fn introduce(
 ) -> Result<Option<Rejection>, ProposeFailure> {
     let node = wanted.node;
     let (known, other) = server.state.read(|state| {
-        let called_so = state.node_by_name(&wanted.name).map(|(other, _)| other);
-        (state.nodes.get(&node).cloned(), called_so.filter(|&other| other != node))
+        let namesake = state.node_by_name(&wanted.name).map(|(other, _)| other);
+        (state.nodes.get(&node).cloned(), namesake.filter(|&other| other != node))
     });
     // A removed node must not register itself again.
     let Some(known) = known else { return Ok(None) };
@@ -178,8 +178,8 @@ async fn attempt(
     }
     // Record this node's address only once the cluster has a certificate authority. No node can join before that, and
     // `cluster init` records the address itself.
-    let authority = server.state.read(|state| state.registry.authority.is_some());
-    let address = server.address.clone().filter(|_| authority);
+    let has_authority = server.state.read(|state| state.registry.authority.is_some());
+    let address = if has_authority { server.address.clone() } else { None };
     let (name, roles) = (name.clone(), roles.clone());
     let taken = introduce(server, &server.proposer(), &Introduction { node, name, roles, address }).await?;
     announce_key(server).await?;
@@ -215,12 +215,15 @@ mod tests {
 
         bench.elsewhere.end_round(Ok(())).await;
 
-        let said = bench.elsewhere.commands();
+        let proposed = bench.elsewhere.commands();
         let moved = Command::Membership(MembershipCommand::SetAddress { node: HERE, address });
-        assert!(said.contains(&moved), "{said:?}");
-        assert!(said.iter().any(|command| matches!(command, Command::AnnounceVersion { .. })), "{said:?}");
+        assert!(proposed.contains(&moved), "{proposed:?}");
+        assert!(
+            proposed.iter().any(|command| matches!(command, Command::AnnounceVersion { .. })),
+            "{proposed:?}"
+        );
         let renamed = register(HERE, "n3", Role::Server);
-        assert!(!said.contains(&renamed), "{said:?}");
+        assert!(!proposed.contains(&renamed), "{proposed:?}");
         bench.log.append(register(host, "another", Role::Host));
         tokio::time::advance(NAME_RETRY_DELAY).await;
         bench.elsewhere.end_round(Ok(())).await;

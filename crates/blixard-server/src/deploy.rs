@@ -84,6 +84,13 @@ pub(crate) struct DeployOrder {
     pub(crate) gitops: Option<GitopsRound>,
 }
 
+impl DeployOrder {
+    /// The commit of the source, which may have uncommitted changes.
+    fn commit(&self) -> Option<String> {
+        self.source.rev.clone().or_else(|| self.source.git.as_ref()?.dirty_rev.clone())
+    }
+}
+
 /// A step of a deployment that its client may show.
 pub(crate) enum DeployProgress {
     Evaluating,
@@ -172,10 +179,8 @@ pub(crate) async fn resolve(
     if !paths.is_empty() {
         let id = UploadId(server.entropy.id());
         input_roots = Some(builds.begin_upload(id));
-        builder
-            .store
-            .reserve_roots(paths.into_iter().map(|path| (upload_root(id, &path), path)).collect())
-            .await?;
+        let roots = paths.into_iter().map(|path| (upload_root(id, &path), path)).collect();
+        builder.store.reserve_roots(roots).await?;
     }
     Ok(Resolved {
         server: server.clone(),
@@ -218,11 +223,9 @@ impl Resolved {
             }
         };
 
+        let Built { vms, flake, .. } = &built;
         if let Some(round) = self.order.gitops.clone()
-            && self
-                .server
-                .state
-                .read(|state| state.only_undoes_scaling(&round.name, &built.vms, &built.flake.rollout))
+            && self.server.state.read(|state| state.only_undoes_scaling(&round.name, vms, &flake.rollout))
         {
             let report = AutomationCommand::Report { round, report: GitopsReport::Unchanged };
             self.server.proposer().submit(Command::Automation(report)).await?;

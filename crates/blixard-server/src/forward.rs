@@ -111,18 +111,6 @@ impl Forwarding {
         tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.ok()
     }
 
-    async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
-        let confirmed = Confirmed::new();
-        let written = self.at_leader(
-            |reason| ProposeError::Stopped { reason },
-            || self.write_here(command.clone()),
-            |leader| self.write_there(leader, command.clone(), &confirmed),
-        );
-        written
-            .await
-            .unwrap_or_else(|| Err(confirmed.get().map_or(ProposeError::NoQuorum, |()| ProposeError::Behind)))
-    }
-
     async fn write_here(&self, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
         match self.log.propose(command).await {
             Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => Attempt::Retry,
@@ -220,7 +208,15 @@ enum Lease {
 #[async_trait]
 impl Consensus for Forwarding {
     async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
-        self.write(command).await
+        let confirmed = Confirmed::new();
+        let written = self.at_leader(
+            |reason| ProposeError::Stopped { reason },
+            || self.write_here(command.clone()),
+            |leader| self.write_there(leader, command.clone(), &confirmed),
+        );
+        written
+            .await
+            .unwrap_or_else(|| Err(confirmed.get().map_or(ProposeError::NoQuorum, |()| ProposeError::Behind)))
     }
 
     async fn linearize(&self) -> Result<LogPosition, LinearizeError> {

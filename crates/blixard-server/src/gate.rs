@@ -166,12 +166,11 @@ impl Gate {
         if status.code() == Code::PermissionDenied {
             refused_object::describe(&record, call.method, body).await;
         }
-        let more = if skipped == 0 {
-            String::new()
-        } else {
-            format!(" ({skipped} earlier refusals are not listed)")
-        };
-        record.end(AuditResult::Refused, &format!("{}{more}", status.message()));
+        let mut detail = status.message().to_owned();
+        if skipped > 0 {
+            detail += &format!(" ({skipped} earlier refusals are not listed)");
+        }
+        record.end(AuditResult::Refused, &detail);
         status
     }
 
@@ -180,7 +179,9 @@ impl Gate {
         let admitted = self.admit(&call).await;
         // A call that lacks a role or exceeds the rate limit is a use too.
         let identified = admitted.as_ref().map_or_else(|refusal| refusal.identity.as_ref(), Some);
-        if let Some(hash) = call.credential.token().filter(|_| identified.is_some_and(|one| one.is_use_due)) {
+        if let Some(hash) = call.credential.token()
+            && identified.is_some_and(|identity| identity.is_use_due)
+        {
             self.token_uses.record(&self.server, hash);
         }
         let identity = match admitted {

@@ -116,13 +116,8 @@ pub(crate) async fn poll(
     let upload = UploadId(server.entropy.id());
     let _roots = builds.begin_upload(upload);
     let roots = vec![(upload_root(upload, &source.path), source.path.clone())];
-    let accepted = GitopsReport::Accepted {
-        serves: tracker.requests.last,
-        commit,
-        subject,
-        builder: server.node,
-        warning,
-    };
+    let serves = tracker.requests.last;
+    let accepted = GitopsReport::Accepted { serves, commit, subject, builder: server.node, warning };
     // Without the root, the pipeline finds the source missing, or does not need it.
     let (_, outcome) = tokio::join!(builder.store.reserve_roots(roots), report(server, &round, accepted));
     let Outcome::Changed { revision } = outcome? else { return Ok(()) };

@@ -111,7 +111,7 @@ impl Keyring {
     }
 
     /// The serial number of this node's current certificate.
-    fn shown(&self) -> Option<CertificateSerial> {
+    fn serial(&self) -> Option<CertificateSerial> {
         self.identity().map(|identity| identity.serial)
     }
 
@@ -156,7 +156,7 @@ pub(crate) async fn found(server: &Server, address: &NodeAddress) -> Result<Sha2
 
 /// Issues a certificate for this server.
 async fn issue_own(server: &Server, request: SigningRequest) -> Result<Vec<u8>, Status> {
-    certify(server, server.node, server.keyring.shown(), &request).await
+    certify(server, server.node, server.keyring.serial(), &request).await
 }
 
 /// Obtains this node's next TLS certificate, in DER encoding, from `certify` and stores it.
@@ -211,7 +211,7 @@ async fn renewal_loop<F>(
 {
     loop {
         let mut pause = RENEWAL_CHECK_INTERVAL;
-        if keyring.is_stale(clock.wall()) || keyring.shown().is_some_and(&is_revoked) {
+        if keyring.is_stale(clock.wall()) || keyring.serial().is_some_and(&is_revoked) {
             match renew_by(keyring, &certify).await {
                 Ok(()) if keyring.is_stale(clock.wall()) => {
                     tracing::warn!(
@@ -403,7 +403,7 @@ mod tests {
         timeout(Duration::from_mins(50), renewal_loop(&keyring, &clock, is_revoked, certify))
             .await
             .unwrap_err();
-        assert_eq!((asked.into_inner(), keyring.shown()), (1, Some(CertificateSerial(2))));
+        assert_eq!((asked.into_inner(), keyring.serial()), (1, Some(CertificateSerial(2))));
     }
 
     #[tokio::test(start_paused = true)]

@@ -146,12 +146,8 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
     }
     for (vm, request) in plan.operations {
         let what = format!("moving VM {vm} off a draining host");
-        propose(
-            server,
-            Command::Data(DataCommand::Begin { vm, request: OperationRequest::Move(request) }),
-            &what,
-        )
-        .await;
+        let begin = DataCommand::Begin { vm, request: OperationRequest::Move(request) };
+        propose(server, Command::Data(begin), &what).await;
     }
     join_all(plan.copies.into_iter().map(|copy| scheduler::leader::propose(server, copy))).await;
     plan.again_at

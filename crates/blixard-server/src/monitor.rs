@@ -94,15 +94,8 @@ impl Monitor {
     }
 
     async fn measure_node(&self, node: NodeId) -> Option<(NodeId, NodeMeasurement)> {
-        let usage = self
-            .hosts
-            .monitoring_of(node)
-            .await
-            .ok()?
-            .usage(HostUsageRequest::default())
-            .await
-            .ok()?
-            .into_inner();
+        let mut client = self.hosts.monitoring_of(node).await.ok()?;
+        let usage = client.usage(HostUsageRequest::default()).await.ok()?.into_inner();
         let now = self.server.clock.wall();
         let clock_ahead_ms = usage.host.as_ref().and_then(|sample| sample.at_ms.checked_signed_diff(now.0));
         let disks = usage.disks.into_iter().map(|disk| Space {
@@ -126,20 +119,18 @@ impl Monitor {
             let overlaps = Some(place.overlaps).filter(|other| !other.is_empty());
             Some(PlaceUsage { volume: place.volume.parse().ok()?, path: place.path, space, overlaps })
         });
-        Some((
-            node,
-            NodeMeasurement {
-                running: Some(usage.vms.keys().filter_map(|vm| vm.parse().ok()).collect()),
-                disks: disks.collect(),
-                volumes: volumes.collect(),
-                places: places.collect(),
-                network_problems: usage.network_problems,
-                refused_connections: (usage.refused_connections.iter())
-                    .filter_map(|refused| Some((refused.vm.parse().ok()?, refused.address.parse().ok()?)))
-                    .collect(),
-                has_refused_backup: usage.has_refused_backup,
-                clock_ahead_ms,
-            },
-        ))
+        let measurement = NodeMeasurement {
+            running: Some(usage.vms.keys().filter_map(|vm| vm.parse().ok()).collect()),
+            disks: disks.collect(),
+            volumes: volumes.collect(),
+            places: places.collect(),
+            network_problems: usage.network_problems,
+            refused_connections: (usage.refused_connections.iter())
+                .filter_map(|refused| Some((refused.vm.parse().ok()?, refused.address.parse().ok()?)))
+                .collect(),
+            has_refused_backup: usage.has_refused_backup,
+            clock_ahead_ms,
+        };
+        Some((node, measurement))
     }
 }

@@ -6,7 +6,7 @@
 //! API listener ─ token ───────▶ the token's user
 //! ```
 
-use blixard_convert::principal::told_principal;
+use blixard_convert::principal::claimed_principal;
 use blixard_core::model::command::{Command, Outcome};
 use blixard_core::model::{PeerStatus, Principal, Role};
 use blixard_model::{CertificateSerial, NodeId, RequestId};
@@ -74,7 +74,7 @@ impl Server {
     }
 }
 
-pub(crate) fn who(
+pub(crate) fn principal_of(
     here: NodeId,
     extensions: &Extensions,
     metadata: &MetadataMap,
@@ -84,7 +84,7 @@ pub(crate) fn who(
         let local = extensions.get().map(|&LocalUser(uid)| Principal::User { node: here, uid });
         return Ok(local);
     };
-    acting_for(caller, told_principal(metadata)?, is_server).map(Some)
+    acting_for(caller, claimed_principal(metadata)?, is_server).map(Some)
 }
 
 /// The principal of a call from the node `caller`, which claims to act for `forwarded`.
@@ -118,7 +118,7 @@ mod tests {
     fn seen(
         caller: Option<NodeId>,
         local: Option<u32>,
-        told: Option<Principal>,
+        claimed: Option<Principal>,
     ) -> Result<Option<Principal>, tonic::Code> {
         let (mut extensions, mut metadata) = (Extensions::default(), MetadataMap::new());
         if let Some(node) = caller {
@@ -127,10 +127,10 @@ mod tests {
         if let Some(uid) = local {
             extensions.insert(LocalUser(uid));
         }
-        if let Some(value) = told.and_then(principal_value) {
+        if let Some(value) = claimed.and_then(principal_value) {
             metadata.insert(PRINCIPAL, value);
         }
-        who(HERE, &extensions, &metadata, |node| node == SERVER).map_err(|status| status.code())
+        principal_of(HERE, &extensions, &metadata, |node| node == SERVER).map_err(|status| status.code())
     }
 
     #[test]

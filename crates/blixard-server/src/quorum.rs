@@ -68,21 +68,9 @@ impl Server {
         limit: Duration,
         arrived: impl Fn(&ClusterState) -> bool,
     ) -> Result<(), Status> {
-        let mut changes = self.state.changes();
-        let arrival = async {
-            loop {
-                changes.mark_unchanged();
-                if self.state.read(&arrived) {
-                    return Ok(());
-                }
-                if changes.changed().await.is_err() {
-                    return Err(blixard_api::restart::stopping("this server has stopped"));
-                }
-            }
-        };
         tokio::select! {
             biased;
-            ended = arrival => ended,
+            () = self.state.until(arrived) => Ok(()),
             () = tokio::time::sleep(limit.min(WAIT_MAX)) => self.linearize().await,
             error = self.quorum_lost() => Err(error),
         }
@@ -114,7 +102,7 @@ impl Server {
 /// the command is already in the log.
 fn progress_unknown(status: &Status) -> Status {
     let text = format!("the request was accepted, but its progress is unknown: {}", status.message());
-    Status::with_metadata(status.code(), text, status.metadata().clone())
+    status::reworded(status, text)
 }
 
 #[cfg(test)]

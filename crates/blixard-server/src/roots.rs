@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::model::Vm;
 use blixard_core::ports::consensus::{Consensus, SharedConsensus};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::{RootName, build_of, upload_of};
@@ -164,14 +163,14 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
 type Build = (DeploymentId, VmId);
 
 fn needed_builds(state_store: &StateStore) -> BTreeSet<Build> {
-    let builds_of = |(id, vm): (&VmId, &Vm)| {
-        let deployments = vm
-            .generations
-            .values()
-            .map(|generation| (generation.deployment, generation.built_as(id).clone()));
-        deployments.collect::<Vec<_>>()
-    };
-    state_store.read(|state| state.vms.iter().flat_map(builds_of).collect())
+    state_store.read(|state| {
+        let builds = state.vms.iter().flat_map(|(id, vm)| {
+            vm.generations
+                .values()
+                .map(move |generation| (generation.deployment, generation.built_as(id).clone()))
+        });
+        builds.collect()
+    })
 }
 
 /// Removes unneeded GC roots. Returns the needed builds if no deployment or upload was in progress.

@@ -54,17 +54,12 @@ struct Versioned {
 }
 
 fn unsupported_version(found: u32) -> RestoreError {
-    let advice = if found > CHECKPOINT_VERSION {
-        "; a newer version of Blixard wrote it, so upgrade this server"
-    } else {
-        ""
-    };
-    RestoreError {
-        reason: format!(
-            "the checkpoint has format version {found}, but this program reads version \
-             {CHECKPOINT_VERSION}{advice}"
-        ),
-    }
+    let is_newer = found > CHECKPOINT_VERSION;
+    let advice = if is_newer { "; a newer version of Blixard wrote it, so upgrade this server" } else { "" };
+    let reason = format!(
+        "the checkpoint has format version {found}, but this program reads version {CHECKPOINT_VERSION}{advice}"
+    );
+    RestoreError { reason }
 }
 
 #[derive(Deserialize)]

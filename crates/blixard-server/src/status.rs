@@ -169,6 +169,11 @@ pub(crate) fn or_unreachable(status: Status, explain: impl FnOnce(String) -> Sta
     if is_remote(&status) { status } else { explain(first_line(&status)) }
 }
 
+/// The same code and hint with another message.
+pub(crate) fn reworded(status: &Status, message: String) -> Status {
+    Status::with_metadata(status.code(), message, status.metadata().clone())
+}
+
 /// Renders another server's status and its causes as one line.
 pub(crate) fn first_line(status: &Status) -> String {
     let mut text = status.message().to_owned();

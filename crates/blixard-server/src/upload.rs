@@ -126,12 +126,9 @@ impl<S: Stream<Item = Result<UploadRequest, Status>> + Unpin> Parts<S> {
     async fn next(&mut self) -> Result<Option<Part>, Status> {
         let limit = std::mem::replace(&mut self.next_timeout, IDLE_TIMEOUT);
         let part = tokio::time::timeout(limit, self.stream.next()).await;
-        let timed_out = |_| {
-            Status::deadline_exceeded(format!(
-                "the upload timed out after {} s without data",
-                limit.as_secs()
-            ))
-        };
+        let seconds = limit.as_secs();
+        let timed_out =
+            |_| Status::deadline_exceeded(format!("the upload timed out after {seconds} s without data"));
         match part.map_err(timed_out)?.transpose()? {
             None => Ok(None),
             Some(UploadRequest { part: Some(part) }) => Ok(Some(part)),

@@ -14,6 +14,7 @@ use blixard_api::v1::{
     RotateApiKeyResponse, TenantUse, User, WhoAmIRequest, WhoAmIResponse,
 };
 use blixard_core::access::changes::{policy_changes, policy_warnings};
+use blixard_core::access::methods;
 use blixard_core::access::state::{Policy, UserName};
 use blixard_core::deploy::older_commit;
 use blixard_core::model::command::{AccessCommand, Command, SecretCommand};
@@ -24,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster::service::require_root_or_admin;
 use crate::service::Reply;
+use crate::status::upgrade;
 use crate::{Caller, Server};
 
 #[derive(Clone)]
@@ -54,10 +56,7 @@ impl AccessService for AccessApi {
         let caller = self.server.caller(&request)?;
         let name = self.server.state.read(|state| caller.principal().map(|by| by.named(state)));
         let roles = caller.grants().roles.iter().map(|(tenant, role)| (tenant.to_string(), role.to_string()));
-        let permitted = request
-            .get_ref()
-            .lists_permissions
-            .then(|| blixard_core::access::methods::permitted(caller.grants()));
+        let permitted = request.get_ref().lists_permissions.then(|| methods::permitted(caller.grants()));
         let permission =
             |(method, tenants): (&str, _)| blixard_api::v1::Permission { method: method.to_owned(), tenants };
         Ok(Response::new(WhoAmIResponse {
@@ -80,13 +79,12 @@ impl AccessService for AccessApi {
         let parse = if has_default { Policy::parse_declared } else { Policy::parse };
         let policy = parse(&request.policy).map_err(|error| Status::invalid_argument(error.to_string()))?;
         for (key, _, repository) in policy.backups().all() {
-            let checked = repository
-                .check
-                .schedule
-                .iter()
-                .try_for_each(|schedule| DueTimes::check(schedule, server.clock.wall()));
-            checked
-                .map_err(|error| Status::invalid_argument(format!("blixard.cluster.{key}.check.{error}")))?;
+            if let Some(schedule) = &repository.check.schedule {
+                let checked = DueTimes::check(schedule, server.clock.wall());
+                checked.map_err(|error| {
+                    Status::invalid_argument(format!("blixard.cluster.{key}.check.{error}"))
+                })?;
+            }
         }
         if let Some(backup) = &policy.backup {
             let checked = DueTimes::check(&backup.schedule, server.clock.wall());
@@ -97,10 +95,7 @@ impl AccessService for AccessApi {
             server.state.read(|state| check_commit(state, commit))?;
         }
         if !policy.ingress.plain_http.is_empty() {
-            server
-                .state
-                .read(|state| state.require(Feature::PlainHttp))
-                .map_err(|error| crate::status::upgrade(&error))?;
+            server.state.read(|state| state.require(Feature::PlainHttp)).map_err(|error| upgrade(&error))?;
         }
         let (is_current, response) = server.state.read(|state| {
             let (changes, warnings) = (policy_changes(state, &policy), policy_warnings(state, &policy));

@@ -74,16 +74,16 @@ impl Query {
         if self.grants.admin || record.who == self.reader {
             return Some(record);
         }
-        let sees = |tenant: &TenantName| self.grants.has(tenant, TenantRole::Viewer);
-        if !record.tenants.iter().any(sees) {
+        let is_viewer = |tenant: &TenantName| self.grants.has(tenant, TenantRole::Viewer);
+        if !record.tenants.iter().any(is_viewer) {
             return None;
         }
         // The message may name the objects of any tenant that the author of the call can see.
         record.detail.clear();
-        record.tenants.retain(sees);
+        record.tenants.retain(is_viewer);
         let objects = record.object.split(OBJECT_SEPARATOR);
         let visible: Vec<&str> =
-            objects.filter(|object| tenant_of(object).as_ref().is_some_and(sees)).collect();
+            objects.filter(|object| tenant_of(object).as_ref().is_some_and(is_viewer)).collect();
         record.object = visible.join(OBJECT_SEPARATOR);
         Some(record)
     }

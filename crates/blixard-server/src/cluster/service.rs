@@ -28,6 +28,7 @@ use blixard_model::{NodeId, NodeName};
 use tonic::{Request, Response};
 
 use crate::audit::admission_action;
+use crate::fencing::service::failover;
 use crate::service::{Reply, ResponseStream, answers};
 use crate::{Caller, Server};
 pub(crate) use change::find;
@@ -170,9 +171,7 @@ impl ClusterService for ClusterApi {
     async fn set_failover(&self, request: Request<SetFailoverRequest>) -> Reply<FailoverStatus> {
         let (request, caller) = self.server.called(request)?;
         caller.describe("cluster failover", if request.paused { "pause" } else { "resume" });
-        crate::fencing::service::failover::set(&self.server, request, caller.principal())
-            .await
-            .map(Response::new)
+        failover::set(&self.server, request, caller.principal()).await.map(Response::new)
     }
 
     type WatchStream = ResponseStream<WatchResponse>;

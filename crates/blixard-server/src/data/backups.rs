@@ -52,14 +52,12 @@ pub(crate) async fn describe(
     let volumes: Images = decode_json("volumes", &client.read_backup(request).await?.get_ref().volumes)?;
     let identities =
         volumes.keys().filter_map(|name| Some((name.clone(), found.identity_of(name)?))).collect();
-    Ok((
-        StoredBackup {
-            repository: name.clone(),
-            id: found.id.clone(),
-            taken: found.taken,
-            identities,
-            vm: vm.clone(),
-        },
-        volumes,
-    ))
+    let backup = StoredBackup {
+        repository: name.clone(),
+        id: found.id.clone(),
+        taken: found.taken,
+        identities,
+        vm: vm.clone(),
+    };
+    Ok((backup, volumes))
 }

@@ -17,6 +17,7 @@ use blixard_model::OperationId;
 use tokio::time::Instant;
 
 use crate::Server;
+use crate::leader::propose;
 
 /// The shortest time between two scans. Each one parses every schedule.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -35,12 +36,13 @@ pub(crate) struct OperationScan {
 impl OperationScan {
     /// Returns the delay until the next call, if one is needed.
     pub(crate) async fn scan(&mut self, server: &Server, planner: &mut Planner) -> Option<Duration> {
-        let has_outgoing = server
-            .state
-            .read(|state| !state.rollouts.pruned.is_empty() || !state.rollouts.handovers.is_empty());
-        if !has_outgoing
-            && server.state.read(|state| state.data.protected.is_empty() && state.data.operations.is_empty())
-        {
+        let is_idle = server.state.read(|ClusterState { rollouts, data, .. }| {
+            rollouts.pruned.is_empty()
+                && rollouts.handovers.is_empty()
+                && data.protected.is_empty()
+                && data.operations.is_empty()
+        });
+        if is_idle {
             return None;
         }
         if self.scanned.is_some_and(|at| at.elapsed() < INTERVAL_MIN) {
@@ -49,12 +51,8 @@ impl OperationScan {
         self.scanned = Some(Instant::now());
         let now = server.clock.wall();
         if let Some(command) = server.state.read(|state| blixard_core::scheduler::room::plan(state, now)) {
-            crate::leader::propose(
-                server,
-                Command::Rollout(command),
-                "stopping VMs that are to be pruned, to make room",
-            )
-            .await;
+            propose(server, Command::Rollout(command), "stopping VMs that are to be pruned, to make room")
+                .await;
         }
         let commands = server
             .state
@@ -66,7 +64,7 @@ impl OperationScan {
                 }
                 _ => "ending a rehearsal that has no place".to_owned(),
             };
-            crate::leader::propose(server, Command::Data(command), &what).await;
+            propose(server, Command::Data(command), &what).await;
         }
         Some(INTERVAL_MAX)
     }
@@ -82,10 +80,8 @@ impl OperationScan {
             if self.unplaced.entry(operation).or_insert_with(Instant::now).elapsed() >= PLACEMENT_TIMEOUT
                 && let Some(reason) = planner.plan(state, now).waiting.get(clone)
             {
-                commands.push(DataCommand::Cancel {
-                    operation,
-                    failure: Some(format!("the temporary VM cannot be placed: {reason}")),
-                });
+                let failure = Some(format!("the temporary VM cannot be placed: {reason}"));
+                commands.push(DataCommand::Cancel { operation, failure });
             }
         }
         commands

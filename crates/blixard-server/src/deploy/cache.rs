@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::deploy::validate::{ValidatedVm, admit};
-use blixard_core::model::FlakeName;
 use blixard_core::ports::nix::{Evaluated, NixCommandError, NixProgress, Recalled};
 use blixard_core::store::gc_roots::build_root;
 use blixard_model::StorePath;
-use blixard_model::settings::OnFailure;
 
 use super::{DeployProgress, Resolved};
 use crate::{Builder, Server};
@@ -17,32 +15,21 @@ pub(super) struct Validated {
     pub(super) vms: Vec<ValidatedVm>,
     /// The VMs' runner packages that must be built. Their derivations are in the store.
     pub(super) missing: BTreeSet<StorePath>,
-    /// The names of the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
-    pub(super) configurations: Option<Vec<String>>,
-    /// See [`Evaluated::defined`].
-    pub(super) defined: Option<Vec<String>>,
-    /// The flake output `blixard.name`.
-    pub(super) name: Option<FlakeName>,
-    /// The flake output `blixard.deployment.onFailure`.
-    pub(super) on_failure: OnFailure,
-    /// See [`Evaluated::repository_tenants`].
-    pub(super) repository_tenants: Vec<String>,
+    /// The flake's outputs, as they were written.
+    pub(super) outputs: Evaluated,
 }
 
 impl Resolved {
     /// Returns the cached evaluation, if it is valid and the store has each runner or its derivation.
     pub(super) async fn cached(&self) -> Result<Option<Validated>, NixCommandError> {
         let Self { server, builder, order, .. } = self;
-        let recalled = builder.evaluator.recall(
-            self.evaluation_options(),
-            order.source.clone(),
-            order.selection.clone(),
-        );
-        let Some(Recalled { evaluated, messages }) = recalled.await else { return Ok(None) };
-        let Evaluated { vms: written, configurations, defined, name, on_failure, repository_tenants } =
-            evaluated;
+        let options = self.evaluation_options();
+        let recalled = builder.evaluator.recall(options, order.source.clone(), order.selection.clone());
+        let Some(Recalled { evaluated: outputs, messages }) = recalled.await else { return Ok(None) };
         // The evaluation reports what is wrong with the flake.
-        let Some(vms) = admit(written.clone()).ok().filter(|vms| !vms.is_empty()) else { return Ok(None) };
+        let Some(vms) = admit(outputs.vms.clone()).ok().filter(|vms| !vms.is_empty()) else {
+            return Ok(None);
+        };
         // Starting Nix is most of the daemon's time for an unchanged flake. A preview trusts the GC roots instead. A
         // deployment always asks Nix, so that it rebuilds a runner that was removed in spite of its root.
         let present =
@@ -59,8 +46,8 @@ impl Resolved {
         for text in messages {
             progress(NixProgress::Message { text });
         }
-        self.suggest_settings(&written).await;
-        Ok(Some(Validated { vms, missing, configurations, defined, name, on_failure, repository_tenants }))
+        self.suggest_settings(&outputs.vms).await;
+        Ok(Some(Validated { vms, missing, outputs }))
     }
 }
 

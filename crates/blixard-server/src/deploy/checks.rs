@@ -60,7 +60,7 @@ impl Resolved {
         }
         refused.retain(|refusal| !is_part_of(first, refusal, &expanded));
         let caller = Caller::unaudited(None, self.order.grants.clone());
-        let said = to_status(first, &caller);
+        let first_status = to_status(first, &caller);
         let lines: BTreeSet<_> = refused
             .into_iter()
             .map(DeployError::from)
@@ -69,7 +69,7 @@ impl Resolved {
             .chain(uncovered_shares::find(&expanded).into_iter().map(DeployError::from))
             .chain(self.other_hosts_guests(&state, &flake, &expanded))
             .map(|error| to_status(&error, &caller))
-            .filter(|status| status.message() != said.message())
+            .filter(|status| status.message() != first_status.message())
             .map(|status| {
                 let hint = blixard_api::hint::hint_of(&status).map_or_default(|hint| format!("; {hint}"));
                 redact(&state, &self.order.grants, &format!("also refused: {}{hint}", status.message()))
@@ -84,9 +84,8 @@ impl Resolved {
     pub(super) async fn check_limits(&self, flake: &Flake, vms: &[ValidatedVm]) -> Result<(), DeployError> {
         let specs = specs(vms);
         self.check_current(|state| {
-            Ok(state
-                .before_checks(&specs, &flake.rollout, flake.identity())?
-                .check_limits_after_scaling(&specs, &flake.rollout.settings)?)
+            let then = state.before_checks(&specs, &flake.rollout, flake.identity())?;
+            Ok(then.check_limits_after_scaling(&specs, &flake.rollout.settings)?)
         })
         .await
     }
@@ -141,10 +140,8 @@ impl Resolved {
 
     fn bad_schedules(&self, flake: &Flake, vms: &[ValidatedVm]) -> Vec<DeployError> {
         let of_tasks = vms.iter().filter_map(|task| Some((&task.vm, task.spec.schedule.as_ref()?)));
-        let of_backups = flake
-            .rollout
-            .protection
-            .iter()
+        let protections = flake.rollout.protection.iter();
+        let of_backups = protections
             .filter_map(|(vm, protection)| Some((vm, protection.backup.as_ref()?.schedule.as_ref()?)));
         let of_verifications =
             vms.iter().filter_map(|vm| Some((&vm.vm, vm.definition.backup.as_ref()?.verify.as_ref()?)));
@@ -228,13 +225,8 @@ fn setting_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
                 .into_iter()
                 .filter(|(_, old, new)| old != new)
                 .map(|(key, _, paths)| format!("has `{key}` {}", serde_json::json!(paths)));
-            changes.extend(
-                route_changes(&old, &new)
-                    .chain(http)
-                    .chain(limits)
-                    .chain(preflight)
-                    .map(|change| format!("{workload}: port {name} {change}")),
-            );
+            let of_port = route_changes(&old, &new).chain(http).chain(limits).chain(preflight);
+            changes.extend(of_port.map(|change| format!("{workload}: port {name} {change}")));
         }
     }
     changes
@@ -295,10 +287,8 @@ fn describe(Backup { to, schedule, keep }: &Backup) -> String {
         |schedule| format!("at `{}` in {}", schedule.cron, schedule.time_zone),
     );
     let rules: Vec<_> = keep.rules().map(|(rule, count)| format!("{rule} {count}")).collect();
-    format!(
-        "backed up to {to} {when}; keeps {}",
-        if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
-    )
+    let kept = if rules.is_empty() { "all".to_owned() } else { rules.join(", ") };
+    format!("backed up to {to} {when}; keeps {kept}")
 }
 
 /// Whether the error already says what `other` would.

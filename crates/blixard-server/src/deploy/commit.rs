@@ -74,15 +74,8 @@ impl Resolved {
                 let is_deferred = state.is_outgoing(vm) || state.vms.get(vm).is_some_and(Vm::is_retiring);
                 Unlisted { vm: vm.clone(), fate: Fate::Surplus { is_deferred } }
             };
-            Some((
-                number,
-                record
-                    .removed
-                    .iter()
-                    .filter(|vm| !prune::is_renamed(state, &flake, vm))
-                    .map(surplus)
-                    .collect::<Vec<_>>(),
-            ))
+            let removed = record.removed.iter().filter(|vm| !prune::is_renamed(state, &flake, vm));
+            Some((number, removed.map(surplus).collect::<Vec<_>>()))
         });
         let (number, mut unlisted) = record.unwrap_or_default();
         let listed = prune::removed(&unlisted);

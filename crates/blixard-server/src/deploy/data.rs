@@ -24,13 +24,10 @@ impl Resolved {
     /// The deployed VMs that the flake no longer defines. `None` if only a part of it is deployed.
     fn gone(&self, state: &ClusterState, flake: &Flake) -> Option<BTreeSet<VmId>> {
         (self.order.selection == Selection::All).then(|| {
-            let absent = self.not_in_flake(state, flake);
+            let absent = self.not_in_flake(state, flake).into_iter();
             let surplus = state.surplus(&flake.vms, &flake.rollout.settings);
-            absent
-                .into_iter()
-                .filter(|(id, why)| *why == dry_run::Absence::Gone && !surplus.contains(id))
-                .map(|(id, _)| id)
-                .collect()
+            let gone = absent.filter(|(id, why)| *why == dry_run::Absence::Gone && !surplus.contains(id));
+            gone.map(|(id, _)| id).collect()
         })
     }
 
@@ -49,11 +46,8 @@ impl Resolved {
         let last =
             state.rollouts.deployments.values().rev().find(|record| flake.identity().matches(record.flake()));
         let removed = last.into_iter().flat_map(|record| &record.removed);
-        absent.extend(
-            removed
-                .filter(|id| scope.contains(id) && !state.vms.contains_key(id) && !flake.vms.contains(id))
-                .cloned(),
-        );
+        let deleted = removed.filter(|id| !state.vms.contains_key(id) && !flake.vms.contains(id));
+        absent.extend(deleted.filter(|id| scope.contains(id)).cloned());
         absent
     }
 

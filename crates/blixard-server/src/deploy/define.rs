@@ -106,10 +106,8 @@ fn known(state: &ClusterState, admitted: &[ValidatedVm]) -> BTreeMap<VmId, Known
     let of = |vm: &ValidatedVm| {
         let generation = state.vms.get(&vm.vm)?.target_generation()?;
         let has_same_spec = state.specs.get(&generation.spec) == Some(&vm.spec);
-        Some((
-            vm.vm.clone(),
-            Known { deployment: generation.deployment, closure: generation.closure.clone(), has_same_spec },
-        ))
+        let closure = generation.closure.clone();
+        Some((vm.vm.clone(), Known { deployment: generation.deployment, closure, has_same_spec }))
     };
     admitted.iter().filter_map(of).collect()
 }

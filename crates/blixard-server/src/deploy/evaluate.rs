@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::older_commit::commit_of;
 use blixard_core::deploy::validate::{ValidatedVm, admit, salvage};
 use blixard_core::deploy::{defaults, features, generated_secrets, host_settings, replicas};
+use blixard_core::model::NamedFlake;
 use blixard_core::model::command::DeployRollout;
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{FlakeName, NamedFlake};
 use blixard_core::ports::nix::{self, EvaluateError, EvaluatedVm, EvaluationOptions, PartialResult};
 use blixard_model::StorePath;
 use blixard_model::definition::UpdateStrategy;
@@ -58,19 +58,18 @@ impl Resolved {
         is_first_attempt: bool,
         valid_parts: &mut Option<Flake>,
     ) -> Result<Evaluated, DeployError> {
-        self.server.state.read(features::check)?;
-        let found = match self.cached().await? {
+        let store = &self.server.state;
+        store.read(features::check)?;
+        let Validated { mut vms, missing, outputs } = match self.cached().await? {
             Some(found) => found,
             None => self.run_evaluator(batches, valid_parts).await?,
         };
-        let Validated { mut vms, missing, configurations, defined, name, on_failure, repository_tenants } =
-            found;
         self.count_restarts(&mut vms);
-        self.server.state.read(|state| defaults::protect(state, &mut vms));
-        let mut flake = self.flake_of(&vms, configurations, name)?;
-        flake.rollout.on_failure = on_failure;
-        flake.defined = defined;
-        flake.repository_tenants = repository_tenants;
+        store.read(|state| defaults::protect(state, &mut vms));
+        let mut flake = self.flake_of(&vms, &outputs)?;
+        flake.rollout.on_failure = outputs.on_failure;
+        flake.defined = outputs.defined;
+        flake.repository_tenants = outputs.repository_tenants;
         let ignored: BTreeSet<_> = flake.warnings.iter().map(ToString::to_string).collect();
         let mut vms = replicas::expand(vms);
         *valid_parts = Some(flake.clone());
@@ -80,22 +79,17 @@ impl Resolved {
         // This comes before the other checks, whose errors describe the tenant's VMs and secrets.
         super::checks::check_roles(&self.order.grants, &vms)?;
         blixard_core::rules::refuse_first(self.plan_outgoing(&mut flake, &vms))?;
-        self.server.state.read(|state| defaults::apply(state, &mut vms));
+        store.read(|state| defaults::apply(state, &mut vms));
         self.check_limits(&flake, &vms).await?;
         self.check_vms(&flake, &vms).await?;
-        let full = self
-            .server
-            .state
-            .read(|state| capacity::hosts_without_room(state, capacity::added_mib(state, &vms)));
+        let full = store.read(|state| capacity::hosts_without_room(state, capacity::added_mib(state, &vms)));
         capacity::measure(&self.server, self.hosts.as_ref(), full).await;
         let mut notes = self.describe_data(&mut flake, &vms).await?;
         let new_volumes =
-            self.server.state.read(|state| generated_secrets::new_volumes(state, &vms, &flake.rollout.data));
+            store.read(|state| generated_secrets::new_volumes(state, &vms, &flake.rollout.data));
         let occupied = self.occupied(&new_volumes).await?;
-        let planned = self
-            .server
-            .state
-            .read(|state| generated_secrets::plan(state, &vms, &flake.rollout.data, &occupied));
+        let planned =
+            store.read(|state| generated_secrets::plan(state, &vms, &flake.rollout.data, &occupied));
         let (new_secrets, about_secrets) = planned.map_err(Rejection::from)?;
         flake.new_secrets = new_secrets;
         notes.extend(about_secrets);
@@ -115,15 +109,9 @@ impl Resolved {
     }
 
     /// In `vms`, a group is still one VM.
-    fn flake_of(
-        &self,
-        vms: &[ValidatedVm],
-        configurations: Option<Vec<String>>,
-        name: Option<FlakeName>,
-    ) -> Result<Flake, DeployError> {
-        let source = &self.order.source;
+    fn flake_of(&self, vms: &[ValidatedVm], outputs: &nix::Evaluated) -> Result<Flake, DeployError> {
         let rollout = DeployRollout {
-            commit: source.rev.clone().or_else(|| source.git.as_ref()?.dirty_rev.clone()),
+            commit: self.order.commit(),
 
             gitops: self.order.gitops.clone(),
             ..replicas::rollout(vms)
@@ -132,10 +120,13 @@ impl Resolved {
         size::check_count(replicas::count(vms))?;
         Ok(Flake {
             location: self.order.location.clone(),
-            named: name.map(|name| NamedFlake { name, commit: commit_of(source) }),
+            named: outputs
+                .name
+                .clone()
+                .map(|name| NamedFlake { name, commit: commit_of(&self.order.source) }),
             rollout,
             vms: vms.iter().flat_map(replicas::member_ids).collect(),
-            configurations,
+            configurations: outputs.configurations.clone(),
             defined: None,
             repository_tenants: Vec::new(),
             declared: vms.to_vec(),
@@ -205,27 +196,18 @@ impl Resolved {
         {
             self.observer.progress(DeployProgress::Message(trace.clone())).await;
         }
-        let nix::Evaluated { vms, configurations, defined, name, on_failure, repository_tenants } =
-            evaluated?;
-        if vms.is_empty() {
+        let outputs = evaluated?;
+        if outputs.vms.is_empty() {
             return Err(DeployError::NoVms);
         }
-        self.suggest_settings(&vms).await;
+        self.suggest_settings(&outputs.vms).await;
         if self.order.is_preview {
-            let valid: Vec<_> = vms.iter().cloned().filter_map(salvage).collect();
-            *valid_parts = self.flake_of(&valid, configurations.clone(), name.clone()).ok();
+            let valid: Vec<_> = outputs.vms.iter().cloned().filter_map(salvage).collect();
+            *valid_parts = self.flake_of(&valid, &outputs).ok();
         }
-        let vms = admit(vms).map_err(DeployError::Invalid)?;
+        let vms = admit(outputs.vms.clone()).map_err(DeployError::Invalid)?;
         let missing = self.builder.store.missing(vms.iter().map(|vm| vm.out.clone()).collect()).await?;
-        Ok(Validated {
-            vms,
-            missing: missing.into_iter().collect(),
-            configurations,
-            defined,
-            name,
-            on_failure,
-            repository_tenants,
-        })
+        Ok(Validated { vms, missing: missing.into_iter().collect(), outputs })
     }
 
     /// Checks that the store has the lock file, and the source with the hash in the order, so that exactly that source is

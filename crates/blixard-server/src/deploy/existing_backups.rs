@@ -52,11 +52,10 @@ impl Resolved {
         names: BTreeSet<VmId>,
     ) -> Result<Vec<ListedBackup>, Status> {
         let tenant = vm.tenant();
-        let repository = self.server.state.read(|state| state.data.policy.repository(tenant, name).cloned());
-        let mut nodes: Vec<NodeId> = self
-            .server
-            .state
-            .read(|state| state.hosts().filter(|node| state.data_host(vm, *node).is_ok()).collect());
+        let store = &self.server.state;
+        let repository = store.read(|state| state.data.policy.repository(tenant, name).cloned());
+        let mut nodes: Vec<NodeId> =
+            store.read(|state| state.hosts().filter(|node| state.data_host(vm, *node).is_ok()).collect());
         let unreadable = || Status::unavailable("no host can read it");
         let repository = repository.ok_or_else(unreadable)?;
         if nodes.is_empty() {

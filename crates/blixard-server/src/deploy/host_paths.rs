@@ -76,11 +76,8 @@ impl Resolved {
         let mut requests: BTreeMap<NodeId, CheckPathsRequest> = BTreeMap::new();
         for volume in volumes {
             for node in &volume.hosts {
-                requests
-                    .entry(*node)
-                    .or_default()
-                    .new_volumes
-                    .insert(volume.id.to_string(), volume.image.clone());
+                let request = requests.entry(*node).or_default();
+                request.new_volumes.insert(volume.id.to_string(), volume.image.clone());
             }
         }
         let answers = self.ask_all(requests).await;

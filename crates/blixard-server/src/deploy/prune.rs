@@ -81,14 +81,14 @@ impl Resolved {
             return Vec::new();
         }
         let absent = self.not_in_flake(state, flake);
-        let decide = |(vm, absence)| match (
-            absence == Absence::Gone,
-            self.order.prune || flake.rollout.data.pruned.contains(&vm),
-        ) {
-            _ if is_renamed(state, flake, &vm) => None,
-            (true, true) => Some(Unlisted { vm, fate: Fate::Surplus { is_deferred: true } }),
-            (false, false) => None,
-            _ => Some(Unlisted { vm, fate: Fate::Left(absence) }),
+        let decide = |(vm, absence)| {
+            let is_pruned = self.order.prune || flake.rollout.data.pruned.contains(&vm);
+            match (absence == Absence::Gone, is_pruned) {
+                _ if is_renamed(state, flake, &vm) => None,
+                (true, true) => Some(Unlisted { vm, fate: Fate::Surplus { is_deferred: true } }),
+                (false, false) => None,
+                _ => Some(Unlisted { vm, fate: Fate::Left(absence) }),
+            }
         };
         absent.into_iter().filter_map(decide).collect()
     }

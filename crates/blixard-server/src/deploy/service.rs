@@ -21,6 +21,7 @@ use blixard_api::v1::{
 };
 use blixard_convert::{locked_source, vm_id};
 use blixard_core::access::state::TenantRole;
+use blixard_core::model::SourceId;
 use blixard_core::model::command::TakeOver;
 use blixard_core::ports::nix::Selection;
 use futures_util::StreamExt;
@@ -203,14 +204,12 @@ fn order(
     if request.prune && selection != Selection::All {
         return Err(Status::invalid_argument("prune requires deploying the whole flake"));
     }
+    let location = source.id.parse::<SourceId>();
     Ok(DeployOrder {
         request: server.request_id(&request.request_id)?,
         by: caller.principal(),
         grants: caller.grants().clone(),
-        location: source
-            .id
-            .parse()
-            .map_err(|error| Status::invalid_argument(format!("source.id: {error}")))?,
+        location: location.map_err(|error| Status::invalid_argument(format!("source.id: {error}")))?,
         source: locked_source(&source)?,
         selection,
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },

@@ -42,9 +42,10 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         }
         EvaluateError::NoSuchVm { existing, output, attribute } => {
             // Only the name of a configuration is mapped to a valid VM name.
-            let invalid =
-                attribute.parse::<blixard_model::VmName>().err().filter(|_| output.name() == "microvms");
-            let text = invalid.map_or_else(|| text.clone(), |rule| format!("{text}, and {rule}"));
+            let text = match attribute.parse::<blixard_model::VmName>() {
+                Err(rule) if output.name() == "microvms" => format!("{text}, and {rule}"),
+                _ => text,
+            };
             let select = references(existing).map(|guests| format!("select a guest, such as {guests}, or "));
             let hint = select.unwrap_or_default() + "run `nix flake show` to list the flake's outputs";
             with_hint(Status::invalid_argument(text), &hint)
@@ -53,13 +54,8 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
             let fix = if restriction.is_none() { mistakes::hint(message) } else { None };
             let hint = fix.as_deref().unwrap_or(evaluation_hint(*restriction));
             let status = with_hint(Status::invalid_argument(text), hint);
-            match position {
-                Some(at) => with_position(
-                    status,
-                    &SourcePosition { file: at.file.clone(), line: at.line, column: at.column },
-                ),
-                None => status,
-            }
+            let Some(at) = position else { return status };
+            with_position(status, &SourcePosition { file: at.file.clone(), line: at.line, column: at.column })
         }
         EvaluateError::TimeLimit { .. } => with_hint(
             Status::resource_exhausted(text),

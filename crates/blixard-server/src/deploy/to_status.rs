@@ -45,7 +45,7 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
             let denied = denied.unwrap_or_else(|| Status::permission_denied(text));
             let text =
                 format!("{}; the refused VMs are: {}", denied.message(), listed(vms.iter()).join(", "));
-            Status::with_metadata(denied.code(), text, denied.metadata().clone())
+            status::reworded(&denied, text)
         }
         DeployError::Schedule(..) => hinted(
             Code::InvalidArgument,

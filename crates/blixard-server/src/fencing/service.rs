@@ -167,30 +167,19 @@ fn recorded_health(state: &ClusterState, host: NodeId) -> Vec<Report> {
     let mut reports = Vec::new();
     for (id, vm) in state.vms.on(host) {
         let mut add = |epoch, report| {
-            reports.push(encode_host_report(&HostReport {
-                sequence: 0,
-                vm: state.instance_name(id).for_host(),
-                epoch,
-                report,
-            }));
+            let vm = state.instance_name(id).for_host();
+            reports.push(encode_host_report(&HostReport { sequence: 0, vm, epoch, report }));
         };
         if let Run::Placed { epoch, phase: Phase::Running { generation, health }, .. } = &vm.run
             && !vm.is_switching()
         {
             // The host knows the unit by the generation with which it was started.
-            add(
-                *epoch,
-                VmReport::Running { generation: vm.booted.unwrap_or(*generation), health: health.clone() },
-            );
+            let generation = vm.booted.unwrap_or(*generation);
+            add(*epoch, VmReport::Running { generation, health: health.clone() });
         }
         if let Some(last) = &vm.last_diagnosis {
-            add(
-                last.epoch,
-                VmReport::Diagnosed {
-                    generation: last.generation,
-                    diagnosis: Box::new(last.diagnosis.clone()),
-                },
-            );
+            let diagnosis = Box::new(last.diagnosis.clone());
+            add(last.epoch, VmReport::Diagnosed { generation: last.generation, diagnosis });
         }
     }
     reports

@@ -13,7 +13,7 @@ use tonic::{Extensions, Request, Status};
 
 use super::record::Record;
 use crate::Server;
-use crate::principal::{LocalUser, who};
+use crate::principal::{LocalUser, principal_of};
 
 pub(super) const ROLE_HINT: &str =
     "run `blixard whoami` to see your roles; an admin grants roles in `blixard.cluster.users`";
@@ -165,7 +165,8 @@ impl Server {
         if let Some(caller) = request.extensions().get::<Caller>() {
             return Ok(caller.clone());
         }
-        let by = who(self.node, request.extensions(), request.metadata(), |node| self.is_server(node))?;
+        let by =
+            principal_of(self.node, request.extensions(), request.metadata(), |node| self.is_server(node))?;
         let grants = self.state.read(|state| match by {
             Some(by) => state.grants(by),
             None => Grants { admin: state.access.policy.is_none(), ..Grants::default() },

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_api::hint::with_hint;
 use blixard_api::reason::{Reason, with_reason};
-use blixard_convert::principal::told_principal;
+use blixard_convert::principal::claimed_principal;
 use blixard_core::access::methods::{Method, Need};
 use blixard_core::access::state::{Grants, UserName};
 use blixard_core::model::{ClusterState, Principal, Role};
@@ -104,7 +104,7 @@ impl Credential {
             }
             (Listener::Nodes, _, Some(&CallingNode(node))) => {
                 let login = request.headers().get(LOGIN).and_then(|login| login.to_str().ok());
-                match told_principal(&MetadataMap::from_headers(request.headers().clone())) {
+                match claimed_principal(&MetadataMap::from_headers(request.headers().clone())) {
                     Ok(forwarded) => Self::Node { node, forwarded, login: login.map(str::to_owned) },
                     Err(_) => Self::Unusable("the forwarded call names no valid caller"),
                 }

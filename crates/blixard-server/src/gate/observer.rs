@@ -42,7 +42,9 @@ impl ObservedCall {
 
     /// Reports that the gate refused the call.
     pub(super) fn refused(&self, code: Code) {
-        if let Some(observer) = self.observer.as_ref().filter(|_| code == Code::ResourceExhausted) {
+        if let Some(observer) = &self.observer
+            && code == Code::ResourceExhausted
+        {
             observer.rate_limited();
         }
         self.finished(code);

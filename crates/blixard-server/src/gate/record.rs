@@ -24,6 +24,7 @@ pub(super) struct Record {
     draft: Mutex<Option<Draft>>,
 }
 
+#[derive(Default)]
 struct Draft {
     /// Whether the call is audited even if it is not refused.
     audited: bool,
@@ -45,16 +46,7 @@ impl Record {
         by: Option<Principal>,
         token: Option<Sha256Hash>,
     ) -> Self {
-        let (object, detail) = (String::new(), String::new());
-        let draft = Draft {
-            audited: method.audited,
-            is_committed: false,
-            call: None,
-            who: None,
-            action: method.action,
-            object,
-            detail,
-        };
+        let draft = Draft { audited: method.audited, action: method.action, ..Draft::default() };
         Self { server, by, token, draft: Mutex::new(Some(draft)) }
     }
 

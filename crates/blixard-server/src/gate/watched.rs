@@ -19,6 +19,7 @@ use super::observer::ObservedCall;
 use super::{Caller, Gate};
 use crate::Server;
 use crate::audit::AuditResult;
+use crate::status::reworded;
 
 /// How often the caller of an open stream is authenticated again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,8 +91,7 @@ impl Pending {
 
     fn redacted(&self, status: &Status) -> Status {
         let redact = |text: &str| self.server.state.read(|state| self.caller.redact(state, text));
-        let redacted =
-            Status::with_metadata(status.code(), redact(status.message()), status.metadata().clone());
+        let redacted = reworded(status, redact(status.message()));
         match hint_of(status) {
             Some(hint) => with_hint(redacted, &redact(&hint)),
             None => redacted,
@@ -159,7 +159,9 @@ impl http_body::Body for Watched {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         loop {
-            if let Some(validity) = this.validity.as_ref().filter(|_| Instant::now() >= this.due) {
+            if let Some(validity) = &this.validity
+                && Instant::now() >= this.due
+            {
                 if let Err(status) = validity.check() {
                     return Poll::Ready(Some(this.close(status)));
                 }

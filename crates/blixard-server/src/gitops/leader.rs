@@ -95,11 +95,11 @@ async fn follow(
             Some((Some(at), request)) if at <= now => {
                 let polled = poll(server, builds, hosts, builders, &name).await;
                 let round = server.state.read(|state| Some(state.gitops.get(&name)?.round));
-                last = round.filter(|_| polled.is_ok()).map(|round| Polled {
-                    at: Instant::now(),
-                    round,
-                    request,
-                });
+                last = if polled.is_ok() {
+                    round.map(|round| Polled { at: Instant::now(), round, request })
+                } else {
+                    None
+                };
                 // An outdated poll was ended by a change that the next one must see at once.
                 if let Some(status) = polled.err().filter(|status| status.code() != Code::Aborted) {
                     tracing::info!(repository = %name, reason = status::first_line(&status), "the poll failed; retrying");
@@ -129,10 +129,10 @@ async fn poll(
         return Box::pin(gitops::poll(server, builds, hosts, name)).await;
     }
     match builders.find(server).await {
-        Ok((_, channel)) => GitopsPeerServiceClient::new(channel)
-            .poll(PollGitopsRequest { name: name.to_string() })
-            .await
-            .map(drop),
+        Ok((_, channel)) => {
+            let request = PollGitopsRequest { name: name.to_string() };
+            GitopsPeerServiceClient::new(channel).poll(request).await.map(drop)
+        }
         Err(status) => {
             server.linearize().await?;
             let (reason, hint) = (summary(status.message()), hint_of(&status).unwrap_or_default());

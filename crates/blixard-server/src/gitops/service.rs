@@ -32,7 +32,7 @@ pub struct GitopsApi {
 }
 
 /// A repository's errors may name a VM of any tenant that it deploys to.
-pub(crate) fn sees(state: &ClusterState, caller: &Caller, tracker: &Tracker) -> bool {
+pub(crate) fn may_see(state: &ClusterState, caller: &Caller, tracker: &Tracker) -> bool {
     caller.grants().covers(&state.grants(tracker.principal()), TenantRole::Viewer)
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn views<'a>(
     caller: &'a Caller,
     now: UnixMillis,
 ) -> impl Iterator<Item = GitopsRepository> {
-    let visible = state.gitops.iter().filter(|(_, tracker)| sees(state, caller, tracker));
+    let visible = state.gitops.iter().filter(|(_, tracker)| may_see(state, caller, tracker));
     visible.map(move |(name, tracker)| view(state, caller, name, tracker, now))
 }
 
@@ -72,7 +72,7 @@ impl GitopsApi {
     /// A repository that the caller may not see is not found.
     fn read(&self, name: &GitopsName, caller: &Caller) -> Result<GitopsRepository, Status> {
         let found = self.server.state.read(|state| {
-            let tracker = state.gitops.get(name).filter(|tracker| sees(state, caller, tracker))?;
+            let tracker = state.gitops.get(name).filter(|tracker| may_see(state, caller, tracker))?;
             let now = self.server.clock.wall();
             let view = view(state, caller, name, tracker, now);
             Some(GitopsRepository { record: record(state, caller, view.deployment, now), ..view })

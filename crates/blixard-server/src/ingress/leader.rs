@@ -91,11 +91,8 @@ impl Issuer {
     async fn attempt(&self, name: &Domain) -> Result<(), Status> {
         let server = &self.server;
         let key = server.key_for(KeyPurpose::Secrets).await?;
-        let (policy, attempt) = server.state.read(|state| {
-            (
-                state.ingress.policy.clone(),
-                state.ingress.certificates.get(name).map_or(0, |record| record.attempt) + 1,
-            )
+        let (policy, attempt) = server.state.read(|ClusterState { ingress, .. }| {
+            (ingress.policy.clone(), ingress.certificates.get(name).map_or(0, |record| record.attempt) + 1)
         });
         let thumbprint = policy.acme.as_ref().map(|_| key.acme_account()).transpose().map_err(internal)?;
         let thumbprint = thumbprint.map(|account| account.thumbprint());
@@ -106,10 +103,8 @@ impl Issuer {
             Ok(_) => tracing::info!(%name, "obtained a certificate"),
             Err(failure) => tracing::warn!(%name, reason = failure.reason, "cannot obtain a certificate"),
         }
-        server
-            .proposer()
-            .submit(Command::Ingress(IngressCommand::End { name: name.clone(), attempt, result }))
-            .await?;
+        let end = IngressCommand::End { name: name.clone(), attempt, result };
+        server.proposer().submit(Command::Ingress(end)).await?;
         Ok(())
     }
 
@@ -146,17 +141,10 @@ impl Issuer {
         let private_key = key.certificate_key(name, nonce).map_err(|error| failed(&error))?;
         let account_key = key.acme_account().map_err(|error| failed(&error))?.to_pem();
         let request = private_key.request(name).map_err(|error| failed(&error))?;
-        let chain = self
-            .client
-            .order(CertificateOrder {
-                name: name.clone(),
-                acme: acme.clone(),
-                account_key,
-                request,
-                dns,
-                at: self.server.clock.wall(),
-            })
-            .await?;
+        let at = self.server.clock.wall();
+        let order =
+            CertificateOrder { name: name.clone(), acme: acme.clone(), account_key, request, dns, at };
+        let chain = self.client.order(order).await?;
         let current = self.server.state.read(|state| chain_to_match(state, name, acme));
         let certificate =
             WebCertificate::parse(name, format!("{chain}\n{}", private_key.to_pem()).as_bytes())

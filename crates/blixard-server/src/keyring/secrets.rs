@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use blixard_api::hint::with_hint;
 use blixard_core::data::state::Repository;
 use blixard_core::model::rejection::DataRejection;
 use blixard_core::model::{Secret, Secrets};
@@ -42,10 +43,7 @@ impl Server {
             if let Err(error) = format.check(value) {
                 let refused =
                     Status::invalid_argument(format!("secret {id} is {}, but {error}", format.label()));
-                return Err(blixard_api::hint::with_hint(
-                    refused,
-                    "nothing was changed; correct the value, and set it again",
-                ));
+                return Err(with_hint(refused, "nothing was changed; correct the value, and set it again"));
             }
         }
         self.check_certificate_secret(id, value).await
@@ -54,19 +52,15 @@ impl Server {
     async fn check_certificate_secret(&self, id: &SecretId, value: &[u8]) -> Result<(), Status> {
         let names: Vec<Domain> = self.state.read(|state| {
             let declared = state.ingress.policy.certificates.iter();
-            declared
-                .filter(|(_, policy)| policy.secret.as_ref() == Some(id))
-                .map(|(name, _)| name.clone())
-                .collect()
+            let supplied = declared.filter(|(_, policy)| policy.secret.as_ref() == Some(id));
+            supplied.map(|(name, _)| name.clone()).collect()
         });
         for name in names {
             let current = self.supplied_certificate(&name, id).await.ok();
             let current = current.as_ref().map(|(certificate, _)| certificate.chain());
-            let Err(error) =
-                WebCertificate::parse(&name, value).and_then(|new| new.check(current, self.clock.wall()))
-            else {
-                continue;
-            };
+            let checked =
+                WebCertificate::parse(&name, value).and_then(|new| new.check(current, self.clock.wall()));
+            let Err(error) = checked else { continue };
             let hint = if error == WebCertificateError::Untrusted {
                 "pass the whole chain; to change to a private authority, name another secret in `ingress.certificates`"
             } else {
@@ -74,7 +68,7 @@ impl Server {
             };
             let refused =
                 Status::invalid_argument(format!("secret {id} is the certificate for {name}, but {error}"));
-            return Err(blixard_api::hint::with_hint(refused, hint));
+            return Err(with_hint(refused, hint));
         }
         Ok(())
     }
@@ -104,10 +98,8 @@ impl Server {
         let mut values = Vec::new();
         for secret in repository.secrets(tenant).collect::<Vec<_>>() {
             let stored = self.state.read(|state| Encrypted::of(&state.secrets, &secret));
-            values.push(
-                self.decrypt(&stored.ok_or_else(|| status::refused(DataRejection::NoSecret { secret }))?)
-                    .await?,
-            );
+            let stored = stored.ok_or_else(|| status::refused(DataRejection::NoSecret { secret }))?;
+            values.push(self.decrypt(&stored).await?);
         }
         let mut values = values.into_iter();
         Ok(RepositoryAccess {

@@ -55,17 +55,15 @@ impl MonitoringService for MonitoringApi {
         let (request, caller) = self.server.called(request)?;
         let leader = self.server.log.raft_status().leader;
         let measured = self.monitor.measure().await;
-        self.read(caller, move |view| Ok(health::health(view, &measured, leader, request)))
-            .await
-            .map(Response::new)
+        let health = self.read(caller, move |view| Ok(health::health(view, &measured, leader, request)));
+        health.await.map(Response::new)
     }
 
     async fn overview(&self, request: Request<OverviewRequest>) -> Reply<OverviewResponse> {
         let (request, caller) = self.server.called(request)?;
         let raft = self.server.log.raft_status();
-        self.read(caller.clone(), move |view| overview::nodes(view, &raft, &caller, &request))
-            .await
-            .map(Response::new)
+        let nodes = self.read(caller.clone(), move |view| overview::nodes(view, &raft, &caller, &request));
+        nodes.await.map(Response::new)
     }
 
     async fn search_vms(&self, request: Request<SearchVmsRequest>) -> Reply<SearchVmsResponse> {
@@ -169,9 +167,10 @@ struct Allocations {
 impl Allocations {
     /// Only a host whose daemon has connected has any capacity.
     fn add(&mut self, node: &Node, used: Usage) {
-        let Some(session) = node.session.as_ref().filter(|_| node.roles.contains(&Role::Host)) else {
+        if !node.roles.contains(&Role::Host) {
             return;
-        };
+        }
+        let Some(session) = &node.session else { return };
         let capacity = session.facts.capacity();
         for (sum, allocated, capacity) in [
             (&mut self.memory_mib, used.memory_mib, capacity.memory_mib),

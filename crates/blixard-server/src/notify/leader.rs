@@ -47,10 +47,10 @@ async fn notify(
                 senders.entry(name.clone()).or_default();
             }
             let pairs = senders.values_mut().zip(&receivers);
-            join_all(pairs.map(|(sender, (name, receiver))| {
+            let deliveries = pairs.map(|(sender, (name, receiver))| {
                 sender.serve(&server, &*webhook, name, receiver, &findings)
-            }))
-            .await;
+            });
+            join_all(deliveries).await;
         }
         sleep(ROUND_INTERVAL).await;
     }
@@ -99,7 +99,7 @@ impl Sender {
         let mut findings = findings.clone();
         findings.remove(&Topic { kind: TopicKind::Receiver, subject: name.to_string() });
         let batch = self.outbox.observe(&findings, reported, server.clock.boot());
-        let mut error = known.clone().filter(|_| !self.outbox.is_empty());
+        let mut error = if self.outbox.is_empty() { None } else { known.clone() };
         if let Some(batch) = batch {
             let message = render(policy.format, &cluster_id(server), &batch);
             error = send(server, webhook, &policy.url_secret, Some(&message)).await.err();
@@ -114,7 +114,7 @@ impl Sender {
         // The outside monitor is the only way to report a receiver that fails.
         let is_due = error.is_none() && self.heartbeat_at.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL);
         let mut heartbeat_error = known_of_heartbeat.clone();
-        if let Some(secret) = policy.heartbeat_url_secret.as_ref().filter(|_| is_due) {
+        if is_due && let Some(secret) = &policy.heartbeat_url_secret {
             self.heartbeat_at = Some(Instant::now());
             heartbeat_error = send(server, webhook, secret, None).await.err();
         }

@@ -18,7 +18,7 @@ use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::rollback::{self, Undone};
 use blixard_core::deploy::{remainder, waves};
 use blixard_core::model::command::{Command, Control, DeployedVm, Note, Outcome, RolloutCommand, VmChange};
-use blixard_core::model::{ClusterState, Failure, StepPhase};
+use blixard_core::model::{ClusterState, Deployment, DeploymentKind, Failure, StepPhase};
 use blixard_core::rollout::frozen;
 use blixard_model::settings::REPLICAS_MAX;
 use blixard_model::{DeploymentId, GenerationNumber, RequestId, VmId};
@@ -53,10 +53,8 @@ fn notes(state: &ClusterState, caller: &Caller, number: u64) -> Option<Deploymen
         let step = record.steps.get(&note.vm).or_else(|| record.steps.get(&note.vm.replica(0).ok()?));
         step.is_some_and(|step| step.reverts || step.phase == StepPhase::Skipped)
     };
-    let planned = record
-        .notes
-        .iter()
-        .map(|note| (&note.vm, if is_undone(note) { format!("undone: {note}") } else { note.to_string() }));
+    let line = |note: &Note| if is_undone(note) { format!("undone: {note}") } else { note.to_string() };
+    let planned = record.notes.iter().map(|note| (&note.vm, line(note)));
     let notes = planned.chain(kept).chain(remainder.iter().map(|note| (&note.vm, note.to_string())));
     let visible = notes.filter(|(vm, _)| caller.has_role_in(vm.tenant()));
     Some(DeploymentNotes { lines: visible.map(|(_, line)| caller.redact(state, &line)).collect() })
@@ -207,11 +205,8 @@ impl DeploymentApi {
             if number == 0 { state_store.read(|state| in_progress(state, &caller))? } else { number };
         caller.describe(action, &format!("deployment {number}"));
         state_store.read(|state| require_deployer(state, &caller, number))?;
-        if only_first_abort
-            && state_store.read(|state| {
-                find(state, number).is_ok_and(|record| record.failure == Some(Failure::Aborted))
-            })
-        {
+        let is_aborted = |record: &Deployment| record.failure == Some(Failure::Aborted);
+        if only_first_abort && state_store.read(|state| find(state, number).is_ok_and(is_aborted)) {
             let text = format!(
                 "deployment {number} has been aborted meanwhile, and a second abort would end its revert"
             );
@@ -258,7 +253,6 @@ impl DeploymentApi {
             _ => return Err(Status::already_exists("the request ID was already used by another call")),
         };
         caller.committed();
-        let mut accepted = blixard_convert::accepted(DeploymentId(request.0), &vms);
         let (number, notes) = self.server.state.read(|state| {
             let created = state.rollouts.deployments.iter().find(|(_, record)| record.revision == revision);
             let undone = created.and_then(|(_, record)| Undone::by(record));
@@ -266,13 +260,8 @@ impl DeploymentApi {
             let left = left.map(|change| format!("warning: not restored: {change}"));
             let removed = created.into_iter().flat_map(|(_, record)| &record.removed);
             let removed = removed.map(|vm| {
-                match state
-                    .rollouts
-                    .handovers
-                    .get(vm)
-                    .and_then(|handover| handover.heir.as_ref())
-                    .or(state.renamed_to(vm))
-                {
+                let heir = state.rollouts.handovers.get(vm).and_then(|handover| handover.heir.as_ref());
+                match heir.or(state.renamed_to(vm)) {
                     Some(heir) => format!("{vm}: renaming it back to {heir}"),
                     None => format!("{vm}: deleting; its files and volumes are kept"),
                 }
@@ -281,15 +270,12 @@ impl DeploymentApi {
                 .filter(|(_, record)| record.kind.is_rollback())
                 .map(|(_, record)| rollback::untouched(state, record));
             let left = left.chain(untouched.into_iter().flatten().map(|change| format!("note: {change}")));
-            let scaling =
-                created.filter(|(_, record)| record.kind == blixard_core::model::DeploymentKind::Scale);
+            let scaling = created.filter(|(_, record)| record.kind == DeploymentKind::Scale);
             let is_followed = scaling.is_some_and(|(_, record)| !state.repositories_of(record).is_empty());
             let undone = is_followed.then(|| SCALING_UNDONE.to_owned());
             (created.map_or(0, |(number, _)| *number), left.chain(removed).chain(undone).collect::<Vec<_>>())
         });
-        if let Some(Event::Accepted(accepted)) = &mut accepted.event {
-            accepted.number = number;
-        }
+        let accepted = blixard_convert::accepted(DeploymentId(request.0), number, &vms);
         let notes =
             notes.into_iter().map(|text| DeployEvent { event: Some(Event::Message(Message { text })) });
         Ok(self.stream(caller, std::iter::once(accepted).chain(notes).collect(), vms))

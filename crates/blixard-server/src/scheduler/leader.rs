@@ -51,7 +51,7 @@ impl StandbyScan {
         let quiet = plan.changes.is_empty() && (self.after.is_none() || self.quiet == Some(revision));
         self.quiet = quiet.then_some(revision);
         self.after = plan.left;
-        self.settled = self.quiet.filter(|_| self.after.is_none());
+        self.settled = if self.after.is_none() { self.quiet } else { None };
         join_all(plan.changes.into_iter().map(|change| propose(server, change))).await;
         self.settled.is_none().then_some(Duration::from_millis(SCAN_INTERVAL_MS))
     }

@@ -51,14 +51,11 @@ impl Assigned {
     /// Updates the index of the hosts' VM assignments after `command` was applied.
     pub(super) fn follow(&self, state: &ClusterState, command: &Command) {
         let mut known = self.0.lock();
-        let touched = match command {
-            // This command emits no events that would show which hosts it affects, so treat all hosts as affected.
-            Command::ForgetGenerations { .. } => {
-                known.index.follow(state);
-                AffectedHosts::All
-            }
-            _ => known.index.follow(state),
-        };
+        let mut touched = known.index.follow(state);
+        // This command emits no events that would show which hosts it affects, so treat all hosts as affected.
+        if matches!(command, Command::ForgetGenerations { .. }) {
+            touched = AffectedHosts::All;
+        }
         known.notify(state.applied.revision(), &touched);
     }
 

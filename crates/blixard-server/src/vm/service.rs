@@ -16,7 +16,7 @@ use blixard_api::v1::{
     DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse, GetVmRequest, ListVmsRequest,
     ListVmsResponse, LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm,
 };
-use blixard_convert::{explanation_view, vm_id, vm_view_at};
+use blixard_convert::{explanation_view, vm_id, vm_view};
 use blixard_core::access::state::TenantRole;
 use blixard_core::deploy::{generated_secrets, references};
 use blixard_core::model::command::Command;
@@ -68,17 +68,10 @@ impl VmApi {
         let view = self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             let waiting = scheduler::waiting_on(state, id, now);
-            Ok::<_, Status>(redacted(
-                state,
-                caller,
-                id,
-                vm_view_at(state, id, vm, waiting.as_ref(), Some(now))?,
-            ))
+            Ok::<_, Status>(redacted(state, caller, id, vm_view(state, id, vm, waiting.as_ref(), Some(now))?))
         })?;
-        Ok(Vm {
-            reason: self.server.with_console(self.hosts.as_ref(), id.tenant(), view.reason).await,
-            ..view
-        })
+        let reason = self.server.with_console(self.hosts.as_ref(), id.tenant(), view.reason).await;
+        Ok(Vm { reason, ..view })
     }
 }
 
@@ -141,8 +134,10 @@ fn kill_since(state: &ClusterState, vm: &VmId, revision: Revision) -> String {
 
 /// The name of the node that keeps a deleted VM's files. Empty if they are discarded or the VM never ran.
 fn kept_on(state: &ClusterState, vm: &VmId, files: Files) -> String {
-    let host = state.vms.get(vm).and_then(|vm| vm.last_host).filter(|_| files == Files::Keep);
-    let host = host.and_then(|host| state.nodes.get(&host));
+    if files != Files::Keep {
+        return String::new();
+    }
+    let host = state.vms.get(vm).and_then(|vm| state.nodes.get(&vm.last_host?));
     host.map_or_default(|host| host.name.to_string())
 }
 
@@ -159,8 +154,7 @@ impl VmService for VmApi {
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|wanted| wanted == id.tenant()));
             let visible = wanted.filter(|(id, _)| caller.has_role_in(id.tenant()));
             let vms = visible.map(|(id, vm)| {
-                vm_view_at(state, id, vm, waiting.get(id), Some(now))
-                    .map(|vm| redacted(state, &caller, id, vm))
+                vm_view(state, id, vm, waiting.get(id), Some(now)).map(|vm| redacted(state, &caller, id, vm))
             });
             let vms = vms.collect::<Result<_, _>>()?;
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
@@ -174,21 +168,15 @@ impl VmService for VmApi {
         let vm = vm_id(&vm)?;
         caller.require_on(&vm, TenantRole::Viewer)?;
         self.server.linearize_unless(stale).await?;
-        let deletion_warnings =
-            self.server.state.read(|state| references::to_workload(state, &vm)).into_iter().collect();
-        let data_secrets = self.server.state.read(|state| generated_secrets::needed_by_data(state, &vm));
-        let data_secrets = data_secrets.iter().map(ToString::to_string).collect();
-        let snapshot_obstacle =
-            self.server.state.read(|state| obstacles::of_snapshot(state, &vm)).unwrap_or_default();
-        let backup_obstacle =
-            self.server.state.read(|state| obstacles::of_backup(state, &vm)).unwrap_or_default();
-        Ok(Response::new(Vm {
-            deletion_warnings,
-            data_secrets,
-            snapshot_obstacle,
-            backup_obstacle,
-            ..self.view(&vm, &caller).await?
-        }))
+        let view = self.view(&vm, &caller).await?;
+        Ok(Response::new(self.server.state.read(|state| Vm {
+            deletion_warnings: references::to_workload(state, &vm).into_iter().collect(),
+            data_secrets:
+                generated_secrets::needed_by_data(state, &vm).iter().map(ToString::to_string).collect(),
+            snapshot_obstacle: obstacles::of_snapshot(state, &vm).unwrap_or_default(),
+            backup_obstacle: obstacles::of_backup(state, &vm).unwrap_or_default(),
+            ..view
+        })))
     }
 
     async fn explain(&self, request: Request<ExplainVmRequest>) -> Reply<ExplainVmResponse> {
@@ -218,9 +206,8 @@ impl VmService for VmApi {
             Command::SetDesired { vm: vm.clone(), desired }
         };
         self.server.ask_for(id, caller.principal(), command).await?;
-        self.server
-            .wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(|vm| settled(vm, desired)))
-            .await?;
+        let has_settled = |state: &ClusterState| state.vms.get(&vm).is_none_or(|vm| settled(vm, desired));
+        self.server.wait(request.wait_ms, has_settled).await?;
         self.view(&vm, &caller).await.map(Response::new)
     }
 
@@ -253,10 +240,8 @@ impl VmService for VmApi {
         let kept_on = self.server.state.read(|state| kept_on(state, &vm, files));
         let hosts = self.server.state.read(|state| kept_files::hosts(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
-        let (workload, warnings) = self
-            .server
-            .state
-            .read(|state| (state.workload_of(&vm).clone(), references::to_workload(state, &vm)));
+        let workload = self.server.state.read(|state| state.workload_of(&vm).clone());
+        let warnings = self.server.state.read(|state| references::to_workload(state, &vm));
         self.server.ask_for(id, caller.principal(), command).await?;
         // The replicas of a group are deleted at the same time, so only the result shows whether any remains.
         let is_last = self.server.state.read(|state| !state.holds_domains(&workload));

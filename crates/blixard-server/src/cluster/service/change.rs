@@ -108,11 +108,8 @@ impl ClusterApi {
     async fn server_pins(&self) -> Vec<KeyPin> {
         let ask = |server| async move {
             let mut client = PeerServiceClient::new(self.server.peers.channel(server).await.ok()?);
-            let response =
-                tokio::time::timeout(self.server.peers.timeout(PIN_TIMEOUT), client.leader(LeaderRequest {}))
-                    .await
-                    .ok()?
-                    .ok()?;
+            let limit = self.server.peers.timeout(PIN_TIMEOUT);
+            let response = tokio::time::timeout(limit, client.leader(LeaderRequest {})).await.ok()?.ok()?;
             response.into_inner().key.as_ref().try_into().ok().map(Sha256Hash)
         };
         let others = self.server.state.read(|state| staying(state, self.server.node));
@@ -123,10 +120,9 @@ impl ClusterApi {
 
     /// Only a server may create a join token for the `server` role, because servers receive the CA key.
     fn authorize_token(&self, roles: &Roles, by: Option<Principal>) -> Result<(), Status> {
-        let Some(node) = by.and_then(Principal::node).filter(|_| roles.contains(&Role::Server)) else {
-            return Ok(());
-        };
-        if self.server.is_server(node) {
+        if !roles.contains(&Role::Server)
+            || by.and_then(Principal::node).is_none_or(|node| self.server.is_server(node))
+        {
             return Ok(());
         }
         let refused =
@@ -155,10 +151,8 @@ impl ClusterApi {
         if was_server && removal.gone && node != self.server.node {
             // The rotation revokes join tokens, so the caller should create its next one afterwards.
             self.server.wait(wait_ms, |state| !state.registry.cluster_key_exposed).await?;
-            let is_exposed = |state: &ClusterState| {
-                state.registry.authority_exposed
-                    || state.registry.cluster_key_exposed
-                    || state.registry.api_key_exposed
+            let is_exposed = |ClusterState { registry, .. }: &ClusterState| {
+                registry.authority_exposed || registry.cluster_key_exposed || registry.api_key_exposed
             };
             removal.keys_rotated = !self.server.state.read(is_exposed);
         }
@@ -292,10 +286,8 @@ fn addresses(state: &ClusterState, here: NodeId) -> Vec<NodeAddress> {
 /// The steps that get the VMs with volumes off a lost host.
 fn lost_disk_hint(state: &ClusterState, node: NodeId, now: UnixMillis) -> Option<String> {
     let name = &state.nodes.get(&node).filter(|host| host.presence != Presence::Present)?.name;
-    let vms = state
-        .volumes
-        .iter()
-        .filter(|(_, volumes)| volumes.values().any(|volume| volume.stored_on() == Some(node)));
+    let vms = state.volumes.iter();
+    let vms = vms.filter(|(_, volumes)| volumes.values().any(|volume| volume.stored_on() == Some(node)));
     let backups: Vec<_> = vms.map(|(id, _)| (id, state.last_backup(id, now))).collect();
     // Backups that only this host has are lost with its disk.
     let elsewhere = backups.iter().filter(|(_, backup)| !matches!(backup, LastBackup::OnlyOn(_)));
@@ -349,16 +341,16 @@ mod tests {
 
     #[tokio::test]
     async fn removed_server_gets_confirmation_from_remaining_server() {
-        let (goes, stays) = (Bench::elected(None), Bench::elected(None));
+        let (leaving, stays) = (Bench::elected(None), Bench::elected(None));
         let (node, name) = (NodeId(7), "n7".parse().unwrap());
-        goes.log.append(Command::RegisterNode { node, name, roles: [Role::Server].into() });
+        leaving.log.append(Command::RegisterNode { node, name, roles: [Role::Server].into() });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let service = ClusterServiceServer::new(ClusterApi { server: stays.server.clone() });
         let serve = tonic::transport::Server::builder().add_service(service);
         let mut serving = JoinSet::new();
         serving.spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
-        let api = api(&goes, Ok(Endpoint::from_shared(address).unwrap().connect_lazy()));
+        let api = api(&leaving, Ok(Endpoint::from_shared(address).unwrap().connect_lazy()));
         // After a linearizable read, the remaining server no longer knows the node.
         let request =
             RemoveNodeRequest { request_id: vec![7_u8; 16].into(), node: "gone".to_owned(), wait_ms: 10_000 };

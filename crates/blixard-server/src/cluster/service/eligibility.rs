@@ -54,19 +54,19 @@ impl ClusterApi {
         let id = self.server.request_id(&request.request_id)?;
         self.server.linearize().await?;
         let node = self.server.state.read(|state| find(state, &request.node))?;
-        let answers =
-            if self.answers(node).await { Reachability::Reachable } else { Reachability::Unreachable };
-        let against = self.server.state.read(|state| objections(state, node, answers));
+        let reachability =
+            if self.responds(node).await { Reachability::Reachable } else { Reachability::Unreachable };
+        let found_objections = self.server.state.read(|state| objections(state, node, reachability));
         let response = |state: &ClusterState| DeclareLostResponse {
             node: state.nodes.get(&node).map_or_default(|node| node.name.to_string()),
-            vms: on(state, node),
-            warnings: against.iter().map(ToString::to_string).collect(),
+            vms: vms_on(state, node),
+            warnings: found_objections.iter().map(ToString::to_string).collect(),
         };
         if request.dry_run {
             return Ok(self.server.state.read(response));
         }
-        if !request.force && against.iter().any(Objection::forbids) {
-            let why = against.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        if !request.force && found_objections.iter().any(Objection::forbids) {
+            let why = found_objections.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             let refused = Status::failed_precondition(format!("cannot declare {} lost: {why}", request.node));
             let hint = "use `blixard node drain` for a host that is running, or pass `--force` to declare it lost \
                  anyway";
@@ -79,12 +79,12 @@ impl ClusterApi {
 }
 
 /// Number of VMs placed on a node.
-fn on(state: &ClusterState, node: NodeId) -> u64 {
+fn vms_on(state: &ClusterState, node: NodeId) -> u64 {
     state.vms.on(node).len() as u64
 }
 
 fn is_drained(state: &ClusterState, node: NodeId) -> bool {
-    on(state, node) == 0 && !sole_copies(state, node).iter().any(|copy| copy.is_copied)
+    vms_on(state, node) == 0 && !sole_copies(state, node).iter().any(|copy| copy.is_copied)
 }
 
 fn sole_copy_view(copy: &SoleCopy) -> StayingVm {
@@ -106,7 +106,7 @@ fn admitted(state: &ClusterState, id: NodeId, now: UnixMillis) -> SetAdmissionRe
         sole_copies: sole.iter().map(sole_copy_view).collect(),
         node: node.map_or_default(|node| node.name.to_string()),
         state: node.map_or(NodeState::Unspecified, node_state).into(),
-        vms: on(state, id),
+        vms: vms_on(state, id),
         staying: staying
             .map(|(vm, stays)| StayingVm { vm: vm.to_string(), reason: stays.to_string() })
             .collect(),

@@ -125,11 +125,7 @@ fn check_rejoin(
 }
 
 fn volumes_on(state: &ClusterState, node: NodeId) -> Vec<String> {
-    let all = state
-        .volumes
-        .iter()
-        .flat_map(|(vm, volumes)| volumes.iter().map(move |(name, volume)| (vm, name, volume)));
-    all.filter(|(.., volume)| volume.stored_on() == Some(node))
-        .map(|(vm, name, _)| format!("{vm}:{name}"))
-        .collect()
+    let all = state.volumes.iter().flat_map(|(vm, volumes)| volumes.iter().map(move |entry| (vm, entry)));
+    let stored = all.filter(|(_, (_, volume))| volume.stored_on() == Some(node));
+    stored.map(|(vm, (name, _))| format!("{vm}:{name}")).collect()
 }

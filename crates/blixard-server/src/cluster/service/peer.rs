@@ -41,7 +41,7 @@ fn identity<T>(request: &Request<T>) -> Result<PeerIdentity, Status> {
 }
 
 impl PeerApi {
-    fn server_calls<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+    fn calling_server<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = caller(request)?;
         if self.server.is_server(caller) {
             Ok(caller)
@@ -54,15 +54,13 @@ impl PeerApi {
 #[tonic::async_trait]
 impl PeerService for PeerApi {
     async fn propose(&self, request: Request<ProposeRequest>) -> Reply<ProposeResponse> {
-        self.server_calls(&request)?;
+        self.calling_server(&request)?;
         let mut envelope = decode_envelope(&request.into_inner().command)?;
         // Use the leader's clock, so that timestamps do not depend on which server forwarded the command.
         envelope.at = self.server.clock.wall();
         let log = &self.server.log;
-        self.server
-            .state
-            .read(|state| state.admit(&envelope.command))
-            .map_err(|error| crate::status::upgrade(&error))?;
+        let admitted = self.server.state.read(|state| state.admit(&envelope.command));
+        admitted.map_err(|error| status::upgrade(&error))?;
         let entry = proposer::encode(&envelope, self.server.state.encoding())
             .map_err(|failure| Status::invalid_argument(failure.to_string()))?;
         let result = match log.propose(entry).await {
@@ -90,7 +88,7 @@ impl PeerService for PeerApi {
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Reply<ReadIndexResponse> {
-        self.server_calls(&request)?;
+        self.calling_server(&request)?;
         let result = match self.server.log.linearize().await {
             Ok(position) => Read::Index(position.index),
             Err(LinearizeError::NotLeader { leader }) => {
@@ -114,7 +112,7 @@ impl PeerService for PeerApi {
 
     async fn authority(&self, request: Request<AuthorityRequest>) -> Reply<AuthorityResponse> {
         self.server.linearize().await?;
-        let node = self.server_calls(&request)?;
+        let node = self.calling_server(&request)?;
         let authority = issuer_of(&self.server, identity(&request)?)?;
         tracing::info!(%node, "sent the CA key to a server");
         Ok(Response::new(AuthorityResponse { key: authority.key_pem() }))
@@ -128,7 +126,7 @@ impl PeerService for PeerApi {
     }
 
     async fn replication(&self, request: Request<ReplicationRequest>) -> Reply<ReplicationResponse> {
-        self.server_calls(&request)?;
+        self.calling_server(&request)?;
         Ok(Response::new(crate::monitor::leader_report(&self.server)))
     }
 

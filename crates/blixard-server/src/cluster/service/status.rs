@@ -137,13 +137,13 @@ impl ClusterApi {
             let node = state.nodes.get(&member.node);
             (node.map(|node| node.name.to_string()), node.and_then(|node| node.address.clone()))
         });
-        let configured = self.server.address.clone().filter(|_| member.node == self.server.node);
+        let configured = if member.node == self.server.node { self.server.address.clone() } else { None };
         let address = address.or(configured).map(|address| address.to_string());
         (name.unwrap_or_else(|| member.name.clone()), address.unwrap_or_else(|| member.address.clone()))
     }
 
     /// Whether a node's daemon responds.
-    pub(super) async fn answers(&self, node: NodeId) -> bool {
+    pub(super) async fn responds(&self, node: NodeId) -> bool {
         // A node that is not a server responds with `Unimplemented`.
         let is_response = |status: &Status| status.code() == Code::Unimplemented;
         node == self.server.node
@@ -212,12 +212,12 @@ mod tests {
     async fn stale_reason_depends_on_known_leader() {
         let bench = Bench::elected(None);
         let api = ClusterApi { server: bench.server.clone() };
-        let told = api.status_of(StatusRequest::default()).await;
-        assert_eq!(told.leader, Some(1));
-        assert_eq!(told.stale, "could not confirm within 2 s that the state is current");
+        let status = api.status_of(StatusRequest::default()).await;
+        assert_eq!(status.leader, Some(1));
+        assert_eq!(status.stale, "could not confirm within 2 s that the state is current");
         bench.log.led_by(None, 2).await;
-        let told = api.status_of(StatusRequest::default()).await;
-        assert_eq!(told.stale, "no quorum: the cluster has no leader");
+        let status = api.status_of(StatusRequest::default()).await;
+        assert_eq!(status.stale, "no quorum: the cluster has no leader");
     }
 
     #[tokio::test(start_paused = true)]

@@ -129,12 +129,10 @@ fn read(state: &ClusterState, caller: &Caller, cursor: Cursor, with_history: boo
     }
     match state.events_after(cursor.revision) {
         Ok(after) => batch(state, caller, cursor, after),
-        Err(_) if with_history => batch(
-            state,
-            caller,
-            cursor,
-            state.history().skip_while(|event| event.revision <= cursor.revision),
-        ),
+        Err(_) if with_history => {
+            let after = state.history().skip_while(|event| event.revision <= cursor.revision);
+            batch(state, caller, cursor, after)
+        }
         Err(compacted) => Read::Forgotten(compacted),
     }
 }
@@ -172,7 +170,7 @@ pub(crate) fn visible(state: &ClusterState, caller: &Caller, event: &model::Even
         Audience::Tenant(tenant) if caller.has_role_in(tenant) => {
             caller.redact_reason(state, tenant, &view.detail)
         }
-        Audience::Repository(name) if gitops::service::sees(state, caller, state.gitops.get(name)?) => {
+        Audience::Repository(name) if gitops::service::may_see(state, caller, state.gitops.get(name)?) => {
             caller.redact(state, &view.detail)
         }
         Audience::AllUsers => caller.redact(state, &view.detail),

@@ -45,11 +45,8 @@ async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Result<(), Status
             if running.len() < JOBS_AT_ONCE && busy.insert(job.repository.url.clone()) {
                 running.push(async move {
                     if let Err(error) = job.run(server, hosts).await {
-                        tracing::info!(
-                            url = job.repository.url,
-                            reason = status::first_line(&error),
-                            "cannot maintain a repository yet"
-                        );
+                        let reason = status::first_line(&error);
+                        tracing::info!(url = job.repository.url, reason, "cannot maintain a repository yet");
                         sleep(RETRY_DELAY).await;
                     }
                     job.repository.url

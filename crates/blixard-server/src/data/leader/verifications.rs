@@ -32,13 +32,8 @@ async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Result<(), Status
         let Err(error) = begin(&server, &*hosts, &vm, &name, node).await else { continue };
         // One failure may come from a daemon that restarts, or from an operation that has begun meanwhile.
         if before.as_ref() == Some(&vm) {
-            server
-                .proposer()
-                .submit(Command::Data(DataCommand::MissVerification {
-                    vm,
-                    reason: status::first_line(&error),
-                }))
-                .await?;
+            let missed = DataCommand::MissVerification { vm, reason: status::first_line(&error) };
+            server.proposer().submit(Command::Data(missed)).await?;
         } else {
             failed = Some(vm);
         }
@@ -56,10 +51,8 @@ async fn begin(
         (state.usable_repository(vm.tenant(), name).cloned(), state.backup_series(vm), state.identity)
     });
     let repository = repository.map_err(status::refused)?;
-    let (open, mut client) = (
-        encode_repository(server.open_repository(vm.tenant(), repository).await?)?,
-        hosts.data_of(node).await?,
-    );
+    let open = encode_repository(server.open_repository(vm.tenant(), repository).await?)?;
+    let mut client = hosts.data_of(node).await?;
     let mut all = backups::list(&mut client, &open, &series).await?;
     let last = server.state.read(|state| state.data.protected.get(vm)?.backups.last);
     order_by_age(&mut all, last, server.clock.wall());
@@ -68,9 +61,6 @@ async fn begin(
         newest.ok_or_else(|| Status::not_found(format!("the repository {name} has no backup of the VM")))?;
     let (backup, volumes) = backups::describe(&mut client, &open, (vm, name), newest).await?;
     let request = OperationRequest::Verify(Download { backup, volumes, node });
-    Ok(server
-        .proposer()
-        .submit(Command::Data(DataCommand::Begin { vm: vm.clone(), request }))
-        .await
-        .map(drop)?)
+    server.proposer().submit(Command::Data(DataCommand::Begin { vm: vm.clone(), request })).await?;
+    Ok(())
 }

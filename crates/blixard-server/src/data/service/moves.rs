@@ -85,19 +85,19 @@ impl Server {
         caller.describe("vm move", &request.node);
         caller.require_on(&vm, TenantRole::Operator)?;
         self.linearize().await?;
-        let chosen = self.state.read(|state| match request.node.as_str() {
-            "" => match (
-                moves::choose_for(state, &mut Planner::of(state), &vm, live, kind),
-                state.data.operations.get(&vm),
-            ) {
+        let chosen = self.state.read(|state| {
+            if !request.node.is_empty() {
+                return Ok(MoveRequest { to: find_node(state, &request.node)?, live, is_drain: false });
+            }
+            let chosen = moves::choose_for(state, &mut Planner::of(state), &vm, live, kind);
+            match (chosen, state.data.operations.get(&vm)) {
                 // `apply` decides, so that a repeated request gets the move that it has begun.
                 (Err(NoTarget::Rejected(Rejection::Data(DataRejection::Busy { .. }))), Some(open)) => {
                     let to = open.as_move().map_or_default(|moved| moved.to);
                     Ok(MoveRequest { to, live, is_drain: false })
                 }
                 (chosen, _) => chosen.map_err(no_target),
-            },
-            name => Ok(MoveRequest { to: find_node(state, name)?, live, is_drain: false }),
+            }
         })?;
         let plan = self.state.read(|state| {
             let operation = state.plan_operation(&vm, &kind(chosen))?;

@@ -69,10 +69,8 @@ pub(super) fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<
     let hosts = || state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Host));
     if let Some(name) = parse_optional::<NodeName>(named)? {
         let unknown = || {
-            with_hint(
-                Status::not_found(format!("there is no host {name}")),
-                "run `blixard node list` to see the nodes",
-            )
+            let status = Status::not_found(format!("there is no host {name}"));
+            with_hint(status, "run `blixard node list` to see the nodes")
         };
         let (&node, _) = hosts().find(|(_, node)| node.name == name).ok_or_else(unknown)?;
         return state.data_host(vm, node).map(|_| vec![node]).map_err(refused);
@@ -83,14 +81,14 @@ pub(super) fn hosts_for(state: &ClusterState, vm: &VmId, named: &str) -> Result<
         .map_or_else(|| hosts().map(|(node, _)| *node).filter(is_usable).collect(), |node| vec![node]))
 }
 
+pub(super) fn no_host(vm: &VmId) -> Status {
+    with_hint(Status::unavailable(format!("no host is available for VM {vm}")), "run `blixard node list`")
+}
+
 impl Reader {
     pub(super) fn failed(&self, error: &Status) -> Status {
         if status::is_remote(error) {
-            return Status::with_metadata(
-                error.code(),
-                format!("{}: {}", self.node_name, error.message()),
-                error.metadata().clone(),
-            );
+            return status::reworded(error, format!("{}: {}", self.node_name, error.message()));
         }
         let text = format!("cannot reach {}: {}", self.node_name, status::first_line(error));
         with_hint(Status::unavailable(text), "name another host with `--node`")
@@ -138,12 +136,8 @@ impl Reader {
         let describe = |backup: &&ListedBackup| {
             let data: Vec<String> = backup.data().iter().map(ToString::to_string).collect();
             let cluster = if backup.cluster == Some(self.cluster) { "this" } else { "another" };
-            format!(
-                "\n{:.8}: data {} of {cluster} cluster, {} old",
-                backup.id,
-                data.join(","),
-                rough_age(now.since(backup.taken))
-            )
+            let age = rough_age(now.since(backup.taken));
+            format!("\n{:.8}: data {} of {cluster} cluster, {age} old", backup.id, data.join(","))
         };
         let lines: String = candidates.iter().take(8).map(describe).collect();
         let text = format!(
@@ -161,6 +155,7 @@ impl Reader {
         let is_elsewhere =
             |data| all.iter().any(|other| other.id != backup.id && other.data().contains(data));
         let data = backup.data();
+        let verified = self.status.verified.iter().rfind(|(id, _)| backup.has_had_id(id));
         VolumeBackup {
             id: backup.id.clone(),
             taken_at_ms: backup.taken.0,
@@ -170,12 +165,7 @@ impl Reader {
             of_this_cluster: backup.cluster == Some(self.cluster),
             data: data.iter().map(ToString::to_string).collect(),
             pinned: backup.is_pinned,
-            verified_at_ms: self
-                .status
-                .verified
-                .iter()
-                .rfind(|(id, _)| backup.has_had_id(id))
-                .map(|(_, at)| at.0),
+            verified_at_ms: verified.map(|(_, at)| at.0),
             last_copy: !data.iter().all(is_elsewhere),
         }
     }
@@ -201,15 +191,10 @@ impl Reader {
 
     /// The download of a backup for each host that may receive it.
     pub(super) async fn downloads(&mut self, found: &ListedBackup) -> Result<Vec<Download>, Status> {
-        let (backup, volumes) = describe(&mut self.client, &self.repository, (&self.vm, &self.name), found)
-            .await
-            .map_err(|error| self.failed(&error))?;
-
-        Ok(self
-            .nodes
-            .iter()
-            .map(|&node| Download { backup: backup.clone(), volumes: volumes.clone(), node })
-            .collect())
+        let described = describe(&mut self.client, &self.repository, (&self.vm, &self.name), found).await;
+        let (backup, volumes) = described.map_err(|error| self.failed(&error))?;
+        let download = |&node: &NodeId| Download { backup: backup.clone(), volumes: volumes.clone(), node };
+        Ok(self.nodes.iter().map(download).collect())
     }
 }
 
@@ -226,28 +211,20 @@ impl DataApi {
             nodes.sort_by_key(|node| state.volumes_of(&vm).all(|(_, volume)| volume.node != *node));
             Ok::<_, Status>((name, repository, nodes))
         })?;
-        let none = || {
-            with_hint(
-                Status::unavailable(format!("no host is available for VM {receiver}")),
-                "run `blixard node list`",
-            )
-        };
-        let &node = nodes.first().ok_or_else(none)?;
+        let &node = nodes.first().ok_or_else(|| no_host(receiver))?;
         let repository = encode_repository(server.open_repository(vm.tenant(), repository).await?)?;
         let (client, node_name) =
             (self.hosts.data_of(node).await?, server.state.read(|state| state.name_of(node)));
         let (mut series, identity) = server.state.read(|state| (state.backup_series(&vm), state.identity));
         // Until a VM's old name is used again, it still finds the backups that were made under it.
-        if let Some(span) =
-            series.last_mut().filter(|_| server.state.read(|state| !state.vms.contains_key(&vm)))
+        if let Some(span) = series.last_mut()
+            && server.state.read(|state| !state.vms.contains_key(&vm))
         {
             span.after = UnixMillis(0);
         }
         let cluster = identity.ok_or_else(|| refused(Rejection::NotInitialised))?.cluster;
-        let status = server
-            .state
-            .read(|state| Some(state.data.protected.get(&vm)?.backups.clone()))
-            .unwrap_or_default();
+        let status = server.state.read(|state| Some(state.data.protected.get(&vm)?.backups.clone()));
+        let status = status.unwrap_or_default();
         let last_host = server.state.read(|state| {
             let host = status.local?.node;
             (host != node && state.data_host(&vm, host).is_ok()).then(|| state.name_of(host))

@@ -69,11 +69,8 @@ pub(super) async fn compare_closures(
             None => Inventories::new(),
         };
         for ClosurePair { before, after } in pairs {
-            diffs.push(blixard_convert::closure_diff(closure_diff::compare(
-                before.as_ref(),
-                after,
-                &inventories,
-            )));
+            let diff = closure_diff::compare(before.as_ref(), after, &inventories);
+            diffs.push(blixard_convert::closure_diff(diff));
         }
     }
     Ok(diffs)

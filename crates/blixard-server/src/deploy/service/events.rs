@@ -51,11 +51,7 @@ pub(super) struct Call {
 
 impl Call {
     async fn emit_committed(&self, Committed { deployment, number, vms, unlisted }: Committed) {
-        let mut accepted = blixard_convert::accepted(deployment, &vms);
-        if let Some(Event::Accepted(accepted)) = &mut accepted.event {
-            accepted.number = number;
-        }
-        send(&self.events, accepted).await;
+        send(&self.events, blixard_convert::accepted(deployment, number, &vms)).await;
         let warnings = self.server.state.read(|state| {
             let specs = vms.iter().filter_map(|deployed| {
                 Some((&deployed.vm, state.target_spec(state.vms.get(&deployed.vm)?)?))

@@ -12,7 +12,7 @@ use blixard_core::deploy::remainder;
 use blixard_core::model::command::{DeployedVm, VmChange};
 use blixard_core::model::{ClusterState, Vm};
 use blixard_core::scheduler;
-use blixard_core::time::{BootMillis, UnixMillis};
+use blixard_core::time::BootMillis;
 use blixard_core::vm::state::pending::WaitingOn;
 use blixard_model::VmId;
 use futures_util::StreamExt as _;
@@ -98,7 +98,7 @@ async fn until_final(
     let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
     loop {
         changes.mark_unchanged();
-        let now = Now { wall: server.clock.wall(), boot: server.clock.boot() };
+        let now = server.clock.boot();
         let (stages, is_due) = current(server, vms, now, hosts, &mut since);
         emit_messages(events, new_rollbacks(server, vms, &mut rolled_back)).await;
         let mut changed = Vec::new();
@@ -113,9 +113,9 @@ async fn until_final(
             send(events, event).await;
         }
         let is_final = stages.iter().all(|(_, stage, _)| stage.is_final());
-        final_since = final_since.or(Some(now.boot)).filter(|_| is_final);
+        final_since = if is_final { final_since.or(Some(now)) } else { None };
         // The leader is about to record the result, which may start a revert.
-        if final_since.is_some_and(|since| !is_due || now.boot.since(since) >= RESULT_TIMEOUT_MS) {
+        if final_since.is_some_and(|since| !is_due || now.since(since) >= RESULT_TIMEOUT_MS) {
             return Ok(stages.iter().all(|(_, stage, _)| stage.is_good()));
         }
         if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await {
@@ -151,21 +151,15 @@ fn new_rollbacks(server: &Server, vms: &[DeployedVm], announced: &mut BTreeSet<V
     })
 }
 
-/// The current time on the wall clock and on the monotonic clock that counts from boot.
-#[derive(Clone, Copy)]
-struct Now {
-    wall: UnixMillis,
-    boot: BootMillis,
-}
-
 /// Also returns whether the leader has a step to take in a deployment of these VMs.
 fn current(
     server: &Server,
     vms: &[DeployedVm],
-    Now { wall, boot: now }: Now,
+    now: BootMillis,
     hosts: &UnresponsiveHosts,
     since: &mut Waiting,
 ) -> (Vec<(VmId, Stage, DeployEvent)>, bool) {
+    let wall = server.clock.wall();
     server.state.read(|state| {
         // Running the scheduler over the whole cluster blocks log entries and lease renewals, so run it only if a VM
         // has no host.
@@ -178,14 +172,14 @@ fn current(
         });
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
         // A VM that is stopping or being replaced may free capacity.
-        let goes = |vm: &Vm| {
+        let is_leaving = |vm: &Vm| {
             let is_replaced = vm.run.generation().is_some_and(|runs| runs != vm.target);
             vm.run.host().is_some() && (is_replaced || !vm.should_keep_placement())
         };
         let frees_capacity = some_wait
             && (!state.rollouts.handovers.is_empty()
                 || state.rollouts.surges.len() > 1
-                || state.vms.values().any(goes));
+                || state.vms.values().any(is_leaving));
         // After a recovery, no VM is placed for a fixed period (the quarantine). That period ends by itself, so the
         // placement timeout starts after it.
         if state.fencing.quarantine == blixard_core::model::Quarantine::Waiting {
@@ -326,14 +320,14 @@ mod tests {
             tokio::join!(follow(&bench.server, &NoHosts, &ADMIN, &vms, &events), bench.pass(150_000));
         ended.unwrap();
         drop(events);
-        let mut heard = Vec::new();
+        let mut sent = Vec::new();
         while let Some(DeployEvent { event: Some(event) }) = reached.recv().await {
-            heard.push(event);
+            sent.push(event);
         }
         let [Event::Stage(starts), Event::Message(silent), Event::Stage(failed), Event::Finished(end)] =
-            &heard[..]
+            &sent[..]
         else {
-            panic!("{heard:?}")
+            panic!("{sent:?}")
         };
         assert_eq!((starts.stage(), starts.node.as_str()), (v1::Stage::Starting, "n2"));
         assert_eq!(silent.text, "n2 has not responded for 30 s");

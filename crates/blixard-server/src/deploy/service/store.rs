@@ -152,14 +152,15 @@ impl ClusterStores {
             let old = count.map_or_default(|keep| forgettable(state, keep));
             (old.clone(), views(state, &old), roots_of(state, &old))
         });
-        if let Some(keep) = keep.filter(|_| !dry_run && !old.is_empty()) {
+        if let Some(keep) = keep
+            && !dry_run
+            && !old.is_empty()
+        {
             self.server.ask_for(request, by, Command::ForgetGenerations { keep }).await?;
         }
         let roots = roots.into_iter().map(|RootName(name)| name).collect();
         let stores = self.collect_on(nodes, &CollectStoreRequest { dry_run, roots }, scope).await;
-        let node_id = self.server.node;
-        let node =
-            self.server.state.read(|state| state.nodes.get(&node_id).map(|node| node.name.to_string()));
+        let node = self.server.state.read(|state| Some(state.nodes.get(&self.server.node)?.name.to_string()));
         Ok(Response::new(CollectGarbageResponse {
             node: node.unwrap_or_default(),
             forgotten,

@@ -7,7 +7,7 @@ use blixard_core::fencing::state::timings::LeaseTimings;
 use blixard_core::model::LeaderStamp;
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::ports::consensus::ProposeError;
-use blixard_model::NodeId;
+use blixard_model::{NodeId, chain};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -109,11 +109,7 @@ async fn propose_until_known(proposer: &Proposer, duty: &FenceCommand) {
             }
             // The command was rejected or never reached the log.
             Err(failure) => {
-                return tracing::info!(
-                    ?duty,
-                    reason = blixard_model::chain(&failure),
-                    "fencing command failed"
-                );
+                return tracing::info!(?duty, reason = chain(&failure), "fencing command failed");
             }
         }
     }

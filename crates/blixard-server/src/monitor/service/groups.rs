@@ -51,6 +51,7 @@ fn summary(
     replicas.sort_by_key(|row| (row.id.name().as_str().len(), row.id));
     let count =
         |is_counted: fn(&VmRow<'_>) -> bool| replicas.iter().filter(|row| is_counted(row)).count() as u64;
+    let listed = if with_vms { replicas.as_slice() } else { &[] };
     let steps = replicas.iter().filter_map(|row| state.latest_step(row.id));
     GroupSummary {
         group: group.to_string(),
@@ -62,6 +63,6 @@ fn summary(
             .map(|site| state.ingress.url_of(site.domain) + site.path)
             .collect(),
         deployment: steps.map(|(number, ..)| number).max().unwrap_or_default(),
-        vms: replicas.iter().filter(|_| with_vms).map(|row| super::summary(view, row)).collect(),
+        vms: listed.iter().map(|row| super::summary(view, row)).collect(),
     }
 }

@@ -112,8 +112,6 @@ pub(super) fn vms(view: &ClusterView<'_>, request: &SearchVmsRequest) -> Result<
         view.vms().filter(|row| host.is_none() || row.vm.run.host() == host).filter(matches).collect();
     rows.sort_by_key(|row| Reverse(row.urgency()));
     let total = rows.len() as u64;
-    Ok(SearchVmsResponse {
-        vms: page(rows, request.offset, request.limit).map(|row| summary(view, &row)).collect(),
-        total,
-    })
+    let vms = page(rows, request.offset, request.limit).map(|row| summary(view, &row)).collect();
+    Ok(SearchVmsResponse { vms, total })
 }

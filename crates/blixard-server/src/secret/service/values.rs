@@ -37,10 +37,8 @@ impl SecretApi {
                 caller.grants().has(id.tenant(), TenantRole::Deployer)
                     && (tenant.is_empty() || id.tenant().as_str() == tenant)
             };
-            ids = self
-                .server
-                .state
-                .read(|state| state.secrets.staged.keys().filter(is_selected).cloned().collect());
+            let store = &self.server.state;
+            ids = store.read(|state| state.secrets.staged.keys().filter(is_selected).cloned().collect());
         }
         if ids.is_empty() {
             let hint = "stage one with `blixard secret set NAME --stage < FILE`";

@@ -18,19 +18,20 @@ const STATE_DIR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The hosts that keep a deleted VM's files: its last host and the hosts of its volumes. Empty if its files are deleted
 /// too.
 pub(super) fn hosts(state: &ClusterState, vm: &VmId, files: Files) -> BTreeSet<NodeId> {
+    if files != Files::Keep {
+        return BTreeSet::new();
+    }
     let last_host = state.vms.get(vm).and_then(|vm| vm.last_host);
     let volume_hosts = state.images_of(vm).filter_map(|(_, image)| image.stored_on());
-    volume_hosts.chain(last_host).filter(|_| files == Files::Keep).collect()
+    volume_hosts.chain(last_host).collect()
 }
 
 impl VmApi {
     /// The VM's state directory by node name. Hosts that fail or time out are omitted.
     pub(super) async fn state_dirs(&self, vm: &VmId, hosts: BTreeSet<NodeId>) -> BTreeMap<String, String> {
         let queries = hosts.into_iter().map(|host| async move {
-            let path = timeout(self.server.peers.timeout(STATE_DIR_TIMEOUT), self.state_dir_on(host, vm))
-                .await
-                .ok()
-                .flatten()?;
+            let limit = self.server.peers.timeout(STATE_DIR_TIMEOUT);
+            let path = timeout(limit, self.state_dir_on(host, vm)).await.ok()??;
             Some((self.server.state.read(|state| state.name_of(host)), path))
         });
         join_all(queries).await.into_iter().flatten().collect()
