@@ -88,6 +88,22 @@ impl Problem {
         }
     }
 
+    fn of_cluster(kind: Kind, summary: impl Into<String>, command: &str) -> Self {
+        Self::new(kind, Subject::Cluster, summary, command)
+    }
+
+    fn of_node(kind: Kind, name: &dyn ToString, summary: impl Into<String>, command: &str) -> Self {
+        Self::new(kind, Subject::Node(name.to_string()), summary, command)
+    }
+
+    fn of_vm(kind: Kind, vm: &VmId, summary: impl Into<String>, command: &str) -> Self {
+        Self::new(kind, Subject::Vm(vm.clone()), summary, command)
+    }
+
+    fn in_tenant(self, tenant: &TenantName) -> Self {
+        Self { tenant: Some(tenant.clone()), ..self }
+    }
+
     fn about(mut self, name: &dyn ToString) -> Self {
         self.topic.subject = name.to_string();
         self

@@ -11,7 +11,9 @@ use crate::schedule::upkeep;
 
 pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
     let state = view.state;
-    if let Some(health) = cluster_health(state, view.now).filter(|_| view.grants.admin) {
+    if view.grants.admin
+        && let Some(health) = cluster_health(state, view.now)
+    {
         backups(None, health, &state.data.cluster_backup, found);
     }
     for (vm, protected) in &state.data.protected {
@@ -20,23 +22,15 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         }
         if let Some(error) = protected.backups.verification.as_ref().and_then(|last| last.error.as_ref()) {
             let summary = because("has a failed verification", error);
-            found.add(Problem::new(
-                Kind::Verification,
-                Subject::Vm(vm.clone()),
-                summary,
-                &format!("backup verify {vm}"),
-            ));
+            found.add(Problem::of_vm(Kind::Verification, vm, summary, &format!("backup verify {vm}")));
         }
     }
     for open in state.data.operations.values().filter(|open| open.phase == OperationPhase::Installing) {
         let Some(error) = state.explained_error(open) else { continue };
         let summary = format!("cannot finish {} {}: {error}", open.noun(), open.id);
         let severity = if open.is_restore() { Severity::Critical } else { Severity::Warning };
-        found.add(
-            Problem::new(Kind::Operation, Subject::Vm(open.vm.clone()), summary, "operation list")
-                .with(severity)
-                .held(LASTING_MS),
-        );
+        let problem = Problem::of_vm(Kind::Operation, &open.vm, summary, "operation list");
+        found.add(problem.with(severity).held(LASTING_MS));
     }
     repositories(view, found);
     volumes(state, found);
@@ -44,29 +38,20 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
 
 fn repositories(view: &ClusterView<'_>, found: &mut Problems) {
     let data = &view.state.data;
-    let upkeep = data
-        .policy
-        .cluster_repository()
-        .filter(|_| view.grants.admin)
-        .and_then(|(_, repository)| data.upkeep.get(&repository.url));
-    if let Some(error) = upkeep.and_then(|upkeep| upkeep.check.as_ref()?.error.as_ref()) {
+    if view.grants.admin
+        && let Some((_, repository)) = data.policy.cluster_repository()
+        && let Some(error) =
+            data.upkeep.get(&repository.url).and_then(|upkeep| upkeep.check.as_ref()?.error.as_ref())
+    {
         let summary = because("the cluster's own repository has failed its check", error);
-        found.add(
-            Problem::new(Kind::BackupCheck, Subject::Cluster, summary, "backup list")
-                .with(Severity::Critical),
-        );
+        found.add(Problem::of_cluster(Kind::BackupCheck, summary, "backup list").with(Severity::Critical));
     }
     for used in upkeep::used(view.state) {
         let name = format!("repository {}/{}", used.vm.tenant(), used.name);
-        let problem = |kind, text: &str, error: &str, verb: &str| Problem {
-            tenant: Some(used.vm.tenant().clone()),
-            ..Problem::new(
-                kind,
-                Subject::Cluster,
-                because(&format!("{name} {text}"), error),
-                &format!("backup {verb} {}", used.vm),
-            )
-            .about(&name)
+        let problem = |kind, text: &str, error: &str, verb: &str| {
+            let summary = because(&format!("{name} {text}"), error);
+            let command = format!("backup {verb} {}", used.vm);
+            Problem::of_cluster(kind, summary, &command).about(&name).in_tenant(used.vm.tenant())
         };
         let status = used.status().cloned().unwrap_or_default();
         if let Some(error) = status.check.and_then(|last| last.error) {
@@ -107,7 +92,7 @@ fn backups(vm: Option<&VmId>, health: BackupHealth, status: &BackupStatus, found
 /// The lasting consequences of deployments.
 fn volumes(state: &ClusterState, found: &mut Problems) {
     let mut add = |vm: &VmId, summary: String, command: &str| {
-        found.add(Problem::new(Kind::Data, Subject::Vm(vm.clone()), summary, command).held(LASTING_MS));
+        found.add(Problem::of_vm(Kind::Data, vm, summary, command).held(LASTING_MS));
     };
     for (old, new) in &state.data.displaced {
         let spec = state.vms.get(&old.vm).and_then(|vm| state.target_spec(vm));
@@ -127,7 +112,7 @@ fn volumes(state: &ClusterState, found: &mut Problems) {
         let failed = snapshots
             .iter()
             .find(|(_, snapshot)| snapshot.reason == SnapshotReason::Revert && !snapshot.deleting);
-        if let Some((name, _)) = failed.filter(|_| is_merging) {
+        if is_merging && let Some((name, _)) = failed {
             let summary = format!(
                 "has no new backups or updates until its host has copied snapshot {name}; if the disk lacks the room, \
                  delete that snapshot"

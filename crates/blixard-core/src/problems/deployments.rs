@@ -26,7 +26,7 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
 fn repository(state: &ClusterState, name: &GitopsName, tracker: &Tracker, found: &mut Problems) {
     let current = condition(state, name, tracker, |_| false);
     let summary = because(&format!("repository {name}"), &current.error);
-    let problem = |kind, command: &str| Problem::new(kind, Subject::Cluster, &summary, command).about(name);
+    let problem = |kind, command: &str| Problem::of_cluster(kind, &summary, command).about(name);
     let of_commit = |command: &str| {
         tracker.attempt.as_ref().map(|attempt| Problem {
             episode: format!("{} {}", attempt.commit, current.deployment),
@@ -70,10 +70,8 @@ fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
     {
         let is_latest = !newer.iter().any(|flake| flake.matches(record.flake()));
         newer.push(record.flake());
-        let flake = format!(
-            "flake {}",
-            record.named.as_ref().map_or(record.source.as_str(), |named| named.name.as_str())
-        );
+        let name = record.named.as_ref().map_or(record.source.as_str(), |named| named.name.as_str());
+        let flake = format!("flake {name}");
         let status = status(number, record, &waiting);
         let has_failed = is_latest
             && !record.is_resolved
@@ -84,17 +82,10 @@ fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
         }
         let problem = |kind, summary, verb: &str| {
             let tenants: BTreeSet<_> = record.vms().map(VmId::tenant).collect();
-            let tenant = tenants.first().copied().filter(|_| tenants.len() == 1).cloned();
+            let tenant = if tenants.len() == 1 { tenants.first().copied().cloned() } else { None };
             let summary = because(summary, &reason(record, is_visible));
-            Problem {
-                tenant,
-                ..Problem::new(
-                    kind,
-                    Subject::Deployment(number),
-                    summary,
-                    &format!("deployment {verb} {number}"),
-                )
-            }
+            let command = format!("deployment {verb} {number}");
+            Problem { tenant, ..Problem::new(kind, Subject::Deployment(number), summary, &command) }
         };
         let failed = |summary| Problem {
             episode: number.to_string(),
@@ -127,9 +118,7 @@ fn evaluations(view: &ClusterView<'_>, found: &mut Problems) {
                  path; deploy it again",
                 stale.name, stale.source
             );
-            found.add(
-                Problem::new(Kind::Evaluation, Subject::Cluster, summary, "deploy").about(&stale.source),
-            );
+            found.add(Problem::of_cluster(Kind::Evaluation, summary, "deploy").about(&stale.source));
         }
     }
 }

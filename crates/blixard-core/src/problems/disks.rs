@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use blixard_model::codec::HasBacking as _;
-use blixard_model::{NodeId, VmId};
+use blixard_model::{NodeId, VmId, VolumeName};
 
-use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Space, Subject};
+use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Space};
 use crate::model::{Vm, Volume};
 use crate::ports::places::PlaceUsage;
 
@@ -68,12 +68,7 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
             let shares = largest_shares(view, *id, left)
                 .map_or_default(|shares| format!("; its largest shares are {shares}"));
             let summary = format!("has only {left} free {place}{shares}");
-            Problem::new(
-                Kind::Disk,
-                Subject::Node(name.to_string()),
-                summary,
-                &format!("gc --node {name} --only-blixard"),
-            )
+            Problem::of_node(Kind::Disk, name, summary, &format!("gc --node {name} --only-blixard"))
         };
         let of_log = view.disk_problem(*id).zip(view.observed.free_bytes.get(id));
         match (of_log, fullest(measured.get(id).into_iter().flat_map(|measurement| &measurement.disks))) {
@@ -117,27 +112,21 @@ fn largest_shares(view: &ClusterView<'_>, node: NodeId, scarce: Free) -> Option<
 
 /// Only the host of a VM, or of its volume, speaks for it.
 fn volumes(view: &ClusterView<'_>, measured: &Measurements, (id, vm): (&VmId, &Vm), found: &mut Problems) {
-    let places: Vec<&PlaceUsage> = view
-        .state
-        .volumes_of(id)
-        .filter_map(|(name, record)| {
-            measured
-                .get(&record.node)?
-                .places
-                .iter()
-                .find(|place| (&place.volume.vm, &place.volume.name) == (id, name))
-        })
-        .collect();
+    let place_of = |(name, record): (&VolumeName, &Volume)| {
+        let places = &measured.get(&record.node)?.places;
+        places.iter().find(|place| place.volume.vm == *id && place.volume.name == *name)
+    };
+    let places: Vec<&PlaceUsage> = view.state.volumes_of(id).filter_map(place_of).collect();
     for place in &places {
         let Some(other) = &place.overlaps else { continue };
         let summary = format!(
             "cannot be restored, because {} overlaps {other} through a bind mount; give each a directory of its own",
             place.path
         );
-        found.add(Problem::new(Kind::Data, Subject::Vm(id.clone()), summary, "volume list").held(LASTING_MS));
+        found.add(Problem::of_vm(Kind::Data, id, summary, "volume list").held(LASTING_MS));
     }
     if let Some(summary) = share_beyond_quota(view, id) {
-        return found.add(Problem::new(Kind::Volume, Subject::Vm(id.clone()), summary, "tenant list"));
+        return found.add(Problem::of_vm(Kind::Volume, id, summary, "tenant list"));
     }
     let prefix = format!("{id}:");
     let on_host = |place: &&PlaceUsage| {
@@ -158,7 +147,7 @@ fn volumes(view: &ClusterView<'_>, measured: &Measurements, (id, vm): (&VmId, &V
         Some(((Fill::Full, left), volume)) => {
             let summary =
                 format!("has only {left} free on volume {}", volume.name.trim_start_matches(&prefix));
-            found.add(Problem::new(Kind::Volume, Subject::Vm(id.clone()), summary, "volume list"));
+            found.add(Problem::of_vm(Kind::Volume, id, summary, "volume list"));
         }
         _ => found.undecided(Kind::Volume, id),
     }

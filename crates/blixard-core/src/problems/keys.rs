@@ -1,6 +1,6 @@
 //! Problems with the protection of the cluster's keys, which only admins see.
 
-use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems, Subject};
+use super::{ClusterView, Kind, LASTING_MS, Measurements, Problem, Problems};
 use crate::model::ClusterState;
 
 pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
@@ -8,17 +8,13 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
         return;
     }
     if let Some((summary, command)) = exposure(view.state) {
-        found.add(
-            Problem::new(Kind::Node, Subject::Cluster, summary, command)
-                .about(&"former server")
-                .held(LASTING_MS),
-        );
+        found.add(Problem::of_cluster(Kind::Node, summary, command).about(&"former server").held(LASTING_MS));
     }
     for (id, _) in measured.iter().filter(|(_, measured)| measured.has_refused_backup) {
         let summary = "has refused a backup of the cluster, because it would not be encrypted; add `--recipient` or \
                        `--unencrypted` to the script that makes it, and run that there";
-        let subject = Subject::Node(view.state.name_of(*id));
-        found.add(Problem::new(Kind::ClusterBackup, subject, summary, "cluster backup --help"));
+        let name = view.state.name_of(*id);
+        found.add(Problem::of_node(Kind::ClusterBackup, &name, summary, "cluster backup --help"));
     }
 }
 
@@ -33,10 +29,8 @@ fn exposure(state: &ClusterState) -> Option<(String, &'static str)> {
         } else {
             format!("its rotation waits for {}", waiting.join(", "))
         };
-        Some((
-            format!("a former server has the key of the certificate authority; {next}"),
-            "cluster rotate-ca",
-        ))
+        let summary = format!("a former server has the key of the certificate authority; {next}");
+        Some((summary, "cluster rotate-ca"))
     } else if registry.cluster_key_exposed {
         Some(("a former server has the cluster key".to_owned(), "cluster rotate-key"))
     } else if registry.api_key_exposed {

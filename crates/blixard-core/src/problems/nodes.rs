@@ -8,8 +8,7 @@ use blixard_model::definition::Claim;
 use blixard_model::text::one_line;
 
 use super::{
-    ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Measurements, Problem, Problems, Severity, Subject,
-    is_lost,
+    ClusterView, Kind, LASTING_MS, MAINTENANCE_MS, Measurements, Problem, Problems, Severity, is_lost,
 };
 use crate::model::{Eligibility, Feature, Node};
 use crate::network::map::NetworkMap;
@@ -33,17 +32,14 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
         } else if view.observed.unreplicated.contains(id) {
             let address = node.address.as_ref().map_or_default(|address| format!(" at {address}"));
             let summary = format!("runs, but receives no log: the leader cannot reach it{address}");
-            let problem = Problem::new(
-                Kind::Replication,
-                Subject::Node(node.name.to_string()),
-                summary,
-                "cluster status",
-            );
+            let problem = Problem::of_node(Kind::Replication, &node.name, summary, "cluster status");
             found.add(problem.with(Severity::Critical).held(LASTING_MS));
         }
     }
     network(view, found);
-    receivers(view, found);
+    if view.grants.admin {
+        receivers(view, found);
+    }
 }
 
 fn unsupported(view: &ClusterView<'_>, found: &mut Problems) {
@@ -55,7 +51,7 @@ fn unsupported(view: &ClusterView<'_>, found: &mut Problems) {
     };
     let hint = error.with_dead_servers(|node| view.is_down(node)).hint();
     let summary = format!("the upgrade is not finished, so {effect}; {hint}");
-    found.add(Problem::new(Kind::Node, Subject::Cluster, summary, "node list").held(MAINTENANCE_MS));
+    found.add(Problem::of_cluster(Kind::Node, summary, "node list").held(MAINTENANCE_MS));
 }
 
 fn failover(view: &ClusterView<'_>) -> Option<Problem> {
@@ -67,7 +63,7 @@ fn failover(view: &ClusterView<'_>) -> Option<Problem> {
         (format!("for the restart of {}", servers.join(", ")), "cluster status")
     };
     let summary = format!("failover is paused {cause}, so the VMs of a dead host are not moved");
-    Some(Problem::new(Kind::Failover, Subject::Cluster, summary, command).held(MAINTENANCE_MS))
+    Some(Problem::of_cluster(Kind::Failover, summary, command).held(MAINTENANCE_MS))
 }
 
 fn down(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Problem {
@@ -80,7 +76,7 @@ fn down(view: &ClusterView<'_>, id: NodeId, node: &Node) -> Problem {
         format!("node show {}", node.name)
     };
     let is_maintained = node.eligibility != Eligibility::Open && view.state.vms.on(id).is_empty();
-    Problem::new(Kind::Node, Subject::Node(node.name.to_string()), summary, &command)
+    Problem::of_node(Kind::Node, &node.name, summary, &command)
         .with(Severity::Critical)
         .held(if is_maintained { MAINTENANCE_MS } else { hold_ms })
 }
@@ -90,14 +86,15 @@ pub(super) fn host_networks(view: &ClusterView<'_>, measured: &Measurements, fou
     let command = if view.state.network.range.is_some() { "network check" } else { "doctor" };
     for (id, node) in &view.state.nodes {
         // Without a quorum, the missing nodes also look like faults of the tunnel.
-        let Some(measured) = measured.get(id).filter(|_| view.observed.stale.is_none()) else {
+        if view.observed.stale.is_none()
+            && let Some(measured) = measured.get(id)
+        {
+            for problem in &measured.network_problems {
+                let summary = format!("has a network problem: {}", one_line(problem));
+                found.add(Problem::of_node(Kind::Network, &node.name, summary, command).held(LASTING_MS / 2));
+            }
+        } else {
             found.undecided(Kind::Network, &node.name);
-            continue;
-        };
-        for problem in &measured.network_problems {
-            let summary = format!("has a network problem: {}", one_line(problem));
-            let subject = Subject::Node(node.name.to_string());
-            found.add(Problem::new(Kind::Network, subject, summary, command).held(LASTING_MS / 2));
         }
     }
 }
@@ -124,9 +121,7 @@ pub(super) fn clocks(view: &ClusterView<'_>, measured: &Measurements, found: &mu
         let summary = format!(
             "has a clock that is {amount} {direction} that of {reference}; check the time service on both"
         );
-        found.add(
-            Problem::new(Kind::Clock, Subject::Node(name.to_string()), summary, "doctor").held(LASTING_MS),
-        );
+        found.add(Problem::of_node(Kind::Clock, name, summary, "doctor").held(LASTING_MS));
     }
 }
 
@@ -136,23 +131,14 @@ fn network(view: &ClusterView<'_>, found: &mut Problems) {
     for (node, conflict) in state.network.conflicts() {
         if !view.is_down(node) && published.contains(&(conflict.protocol, conflict.port)) {
             let summary = format!("has a conflict: {conflict}");
-            found.add(
-                Problem::new(
-                    Kind::PortConflict,
-                    Subject::Node(state.name_of(node)),
-                    summary,
-                    "network check",
-                )
-                .held(LASTING_MS),
-            );
+            let name = state.name_of(node);
+            found.add(Problem::of_node(Kind::PortConflict, &name, summary, "network check").held(LASTING_MS));
         }
     }
     for summary in ingress_problems(state) {
         // Every domain may be down.
-        found.add(
-            Problem::new(Kind::Ingress, Subject::Cluster, format!("ingress: {summary}"), "ingress list")
-                .held(LASTING_MS / 2),
-        );
+        let problem = Problem::of_cluster(Kind::Ingress, format!("ingress: {summary}"), "ingress list");
+        found.add(problem.held(LASTING_MS / 2));
     }
     let mut guarded = BTreeSet::new();
     for site in state.ingress.sites().filter(|site| {
@@ -160,34 +146,26 @@ fn network(view: &ClusterView<'_>, found: &mut Problems) {
             && guarded.insert((site.workload, site.port))
     }) {
         let Some(reason) = sign_in_problem(state, site) else { continue };
-        let problem = Problem::new(
-            Kind::Ingress,
-            Subject::Cluster,
-            format!("{}: {reason}", site.location()),
-            "ingress list",
-        );
-        found.add(Problem {
-            tenant: Some(site.workload.tenant().clone()),
-            ..problem.about(&site.location()).with(Severity::Critical).held(LASTING_MS / 2)
-        });
+        let summary = format!("{}: {reason}", site.location());
+        let problem = Problem::of_cluster(Kind::Ingress, summary, "ingress list").about(&site.location());
+        found.add(problem.in_tenant(site.workload.tenant()).with(Severity::Critical).held(LASTING_MS / 2));
     }
     for site in state.ingress.domains() {
         let Some(reason) = certificate_problem(state, site.domain, view.now) else { continue };
         let summary = format!("the certificate for {} has a problem: {reason}", site.domain);
-        let problem = Problem::new(Kind::Certificate, Subject::Cluster, summary, "ingress list");
-        found.add(Problem { tenant: Some(site.workload.tenant().clone()), ..problem.about(site.domain) });
+        let problem = Problem::of_cluster(Kind::Certificate, summary, "ingress list");
+        found.add(problem.about(site.domain).in_tenant(site.workload.tenant()));
     }
 }
 
 fn receivers(view: &ClusterView<'_>, found: &mut Problems) {
-    for (name, receiver) in view.state.receivers.iter().filter(|_| view.grants.admin) {
+    for (name, receiver) in &view.state.receivers {
         let summary = match (&receiver.error, &receiver.heartbeat_error) {
             (Some(error), _) => format!("cannot send notifications to {name}: {error}"),
             (None, Some(error)) => format!("cannot send the heartbeat of {name}: {error}"),
             (None, None) => continue,
         };
-        let problem =
-            Problem::new(Kind::Receiver, Subject::Cluster, summary, &format!("notification test {name}"));
+        let problem = Problem::of_cluster(Kind::Receiver, summary, &format!("notification test {name}"));
         found.add(problem.about(name).held(MAINTENANCE_MS));
     }
 }
@@ -202,7 +180,7 @@ fn duties(view: &ClusterView<'_>, found: &mut Problems) {
         let summary = format!(
             "the leader's duty {duty} keeps failing: {error}; see `journalctl -u blixardd` on {leader}"
         );
-        let problem = Problem::new(Kind::Duty, Subject::Cluster, summary, "cluster status");
+        let problem = Problem::of_cluster(Kind::Duty, summary, "cluster status");
         found.add(problem.about(duty).held(LASTING_MS));
     }
 }
@@ -220,11 +198,8 @@ fn bridged_twins(view: &ClusterView<'_>, found: &mut Problems) {
                 let summary = format!(
                     "has VM {name} on its bridge, and VM {twin} has {claim} too; change one, or remove `host.bridge`"
                 );
-                let subject = Subject::Node(node.name.to_string());
-                found.add(
-                    Problem::new(Kind::Network, subject, summary, &format!("node show {}", node.name))
-                        .held(LASTING_MS),
-                );
+                let command = format!("node show {}", node.name);
+                found.add(Problem::of_node(Kind::Network, &node.name, summary, &command).held(LASTING_MS));
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use blixard_model::VmId;
 
-use super::{ClusterView, Kind, Measurements, Problem, Problems, Severity, Subject};
+use super::{ClusterView, Kind, Measurements, Problem, Problems, Severity};
 use crate::model::{Phase, Run};
 
 pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
@@ -17,7 +17,7 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
             .and_then(|vm| vm.run.host())
             .map_or_default(|host| view.state.name_of(host));
         let summary = format!("has stopped on {host}, and cannot start until the cluster has a quorum");
-        let problem = Problem::new(Kind::Vm, Subject::Vm(vm.clone()), summary, "");
+        let problem = Problem::of_vm(Kind::Vm, vm, summary, "");
         found.add(Problem { command: String::new(), ..problem.with(Severity::Critical) });
     }
     for (name, is_replaced) in
@@ -31,10 +31,7 @@ pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut 
              `systemctl stop blixardd && blixardd rejoin TOKEN && systemctl start blixardd` on that machine at once"
         };
         let command = format!("cluster token create --node {name}");
-        found.add(
-            Problem::new(Kind::Node, Subject::Node(name.to_string()), summary, &command)
-                .with(Severity::Critical),
-        );
+        found.add(Problem::of_node(Kind::Node, name, summary, &command).with(Severity::Critical));
     }
 }
 
@@ -42,8 +39,7 @@ fn quorum(view: &ClusterView<'_>) -> Option<Problem> {
     let state = view.state;
     let observed = view.observed;
     let reason = observed.stale.as_ref()?;
-    let problem =
-        Problem::new(Kind::Quorum, Subject::Cluster, reason, "cluster status").with(Severity::Critical);
+    let problem = Problem::of_cluster(Kind::Quorum, reason, "cluster status").with(Severity::Critical);
     let missing: Vec<_> = observed.voters.iter().filter(|voter| observed.silent.contains(voter)).collect();
     if missing.len() * 2 < observed.voters.len() || missing.is_empty() {
         return Some(problem);

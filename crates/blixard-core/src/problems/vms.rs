@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_model::VmId;
 
-use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, Subject, VmRow, because, is_lost, is_shown};
+use super::{ClusterView, Kind, LASTING_MS, Problem, Problems, VmRow, because, is_lost, is_shown};
 use crate::deploy::obstacles::skipped_rollback;
 use crate::model::{CRASH_LOOP_COUNT, CRASH_LOOP_MS, EventKind, FirstBoot, Run, RunResult, Unplaced};
 use crate::status::vm::VmStatus;
@@ -16,13 +16,7 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
             let summary = format!(
                 "may have lost data, because it was {reason}; if it needs more time, raise `stopTimeoutMs`"
             );
-            let problem = Problem::new(
-                Kind::Data,
-                Subject::Vm(row.id.clone()),
-                summary,
-                &format!("vm logs {}", row.id),
-            );
-            found.add(problem);
+            found.add(Problem::of_vm(Kind::Data, row.id, summary, &format!("vm logs {}", row.id)));
         }
         let has_failed_run = view.state.is_task(row.vm) && task(view, &row, found);
         if !(has_failed_run && row.status == VmStatus::Failed) {
@@ -33,12 +27,7 @@ pub(super) fn find(view: &ClusterView<'_>, found: &mut Problems) {
                 "keeps crashing: it has exited at least {CRASH_LOOP_COUNT} times in {} minutes",
                 CRASH_LOOP_MS / 60_000
             );
-            found.add(Problem::new(
-                Kind::CrashLoop,
-                Subject::Vm(row.id.clone()),
-                summary,
-                &format!("vm logs {}", row.id),
-            ));
+            found.add(Problem::of_vm(Kind::CrashLoop, row.id, summary, &format!("vm logs {}", row.id)));
         }
     }
 }
@@ -101,7 +90,7 @@ fn condition(view: &ClusterView<'_>, row @ &VmRow { id, vm, status, .. }: &VmRow
     let reason = (status != VmStatus::Healthy).then(|| view.reason(row));
     let reasons: Vec<_> = reason.into_iter().chain(view.guest_problems(row)).collect();
     let problem = |kind| {
-        Problem::new(kind, Subject::Vm(id.clone()), because(&summary, &reasons.join("; ")), &command)
+        Problem::of_vm(kind, id, because(&summary, &reasons.join("; ")), &command)
             .with(severity)
             .held(LASTING_MS)
     };
@@ -116,7 +105,7 @@ fn task(view: &ClusterView<'_>, &VmRow { id, vm, status, .. }: &VmRow<'_>, found
     found.undecided(Kind::Task, id);
     if status == VmStatus::Failed || is_shown(end.at, view.now) {
         let summary = because(&format!("has failed in run {number}"), reason);
-        found.add(Problem::new(Kind::Task, Subject::Vm(id.clone()), summary, &format!("vm logs {id}")));
+        found.add(Problem::of_vm(Kind::Task, id, summary, &format!("vm logs {id}")));
     }
     true
 }
