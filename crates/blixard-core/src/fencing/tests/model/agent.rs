@@ -69,9 +69,7 @@ impl Agent {
             pushed: None,
         }
     }
-}
 
-impl Agent {
     /// Whether the current grant has no deadline.
     pub(super) fn is_endless(&self) -> bool {
         self.gate.term() == LeaseDeadline::Endless
@@ -99,7 +97,7 @@ impl Model {
             n: agent.gate.next_heartbeat(now),
             running: Vec::new(),
             holds,
-            fenced_by: holds.filter(|_| fenced && until).map(|(_, revision)| revision),
+            fenced_by: if fenced && until { holds.map(|(_, revision)| revision) } else { None },
             stopping: agent.stopping,
             voids_earlier: agent.voids_earlier,
         };
@@ -162,7 +160,8 @@ impl Model {
         if until <= now {
             return;
         }
-        let daemon = machine.daemon.as_ref().map(|daemon| daemon.serial).filter(|_| Self::can_shorten(node));
+        let serial = machine.daemon.as_ref().map(|daemon| daemon.serial);
+        let daemon = if Self::can_shorten(node) { serial } else { None };
         let watchdog = machine.watchdog.get_or_insert(Watchdog { era, deadline: Some(until), daemon });
         let held = watchdog.deadline.map_or(Until::Endless, |deadline| Until::At(deadline.0));
         let order = lease_watchdog::Order { until: held, daemon: watchdog.daemon }
@@ -198,11 +197,8 @@ impl Model {
         }
         for vm in self.stopping.clone() {
             let machine = &self.machines[node];
-            if machine
-                .processes
-                .get(&vm)
-                .is_some_and(|run| machine.unfenced.contains(&(vm.clone(), run.epoch)))
-            {
+            let is_unfenced = |run: &Process| machine.unfenced.contains(&(vm.clone(), run.epoch));
+            if machine.processes.get(&vm).is_some_and(is_unfenced) {
                 continue;
             }
             let latency =
@@ -292,11 +288,8 @@ impl Model {
                         self.machines[node].unfenced.insert((vm.clone(), wanted));
                     }
                     let is_reserved = matches!(assignment.intent, Intent::Receive(_));
-                    self.order(
-                        node,
-                        era.is_none(),
-                        Order::Start { vm, epoch: wanted, era, daemon, is_reserved },
-                    );
+                    let start = Order::Start { vm, epoch: wanted, era, daemon, is_reserved };
+                    self.order(node, era.is_none(), start);
                 }
             }
             // In the model, all nodes have the same version.
@@ -315,10 +308,8 @@ impl Model {
     }
 
     fn order(&mut self, node: usize, unleased: bool, order: Order) {
-        let vm = match &order {
-            Order::Start { vm, .. } | Order::Activate { vm, .. } | Order::Stop { vm, .. } => vm.clone(),
-        };
-        self.agent(node).busy.insert(vm, unleased);
+        let (Order::Start { vm, .. } | Order::Activate { vm, .. } | Order::Stop { vm, .. }) = &order;
+        self.agent(node).busy.insert(vm.clone(), unleased);
         let delay = self.task();
         self.step(node, delay, Step::Order(order));
     }
@@ -358,9 +349,8 @@ impl Model {
                 if started {
                     let serial = self.fresh();
                     self.log_trace(|| format!("{vm} starts on {} at {epoch}", node + 1));
-                    self.machines[node]
-                        .processes
-                        .insert(vm.clone(), Process { epoch, serial, dies_at: None, guest });
+                    let process = Process { epoch, serial, dies_at: None, guest };
+                    self.machines[node].processes.insert(vm.clone(), process);
                     self.note("start");
                     self.check(&vm);
                 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::definition::OnPartition;
 use blixard_model::{DaemonId, Definition, LogPosition, NodeId, RequestId, VmId};
 
 use super::Flaw;
@@ -12,7 +11,7 @@ use super::machine::{Daemon, Machine, MachineClock};
 use super::outage::{Exceptions, PINNED};
 use super::raft::{Base, Disk, Raft};
 use super::rng::Rng;
-use crate::fixture::{Cluster, definition, deploy, register, session, spec, vm};
+use crate::fixture::{Cluster, keep_spec, register, session, spec, vm};
 use crate::model::command::{Command, Envelope};
 use crate::model::{ClusterState, NodeFacts, Role};
 use crate::time::{BootMillis, UnixMillis};
@@ -59,7 +58,7 @@ pub(super) struct Model {
     slow_task: u64,
     slow_net: u64,
     /// One in this many appends tells the follower the commit index.
-    pub(super) told: u64,
+    pub(super) commit_notice: u64,
     /// Whether a new leader's entries may be delayed while its quorum rounds are not. Entries use a separate stream.
     pub(super) late_entries: bool,
     /// The violation that the oracle found.
@@ -83,16 +82,11 @@ impl Model {
     ) -> Self {
         let mut cluster = Cluster::with_hosts(&[(1, 10_000)]);
         exceptions.prepare(&mut cluster, flaw);
+        let fenced = Definition { live_migration: exceptions == Exceptions::Moves, ..spec(100) };
         for name in VMS {
-            cluster.deploy(
-                name,
-                "a",
-                Definition { live_migration: exceptions == Exceptions::Moves, ..spec(100) },
-            );
+            cluster.deploy(name, "a", fenced.clone());
         }
-        let mut kept = spec(100);
-        kept.placement.on_partition = OnPartition::Keep;
-        cluster.ok(deploy(vec![definition(KEPT, "a", kept)]));
+        cluster.deploy(KEPT, "a", keep_spec(100));
         let state = cluster.state;
         let base = Base { lineage: 0, state: state.clone(), voters: (0..MACHINES - 1).collect() };
         let mut model = Self {
@@ -111,7 +105,7 @@ impl Model {
             faults: 0,
             slow_task: 80,
             slow_net: 30,
-            told: 4,
+            commit_notice: 4,
             late_entries: false,
             violation: None,
             stopping: VMS.iter().map(|name| vm(name)).collect(),
@@ -163,7 +157,7 @@ impl Model {
     fn may_be_late(&mut self, seed: u64) {
         let mut rng = Rng::new(!seed);
         if rng.one_in(4) {
-            (self.told, self.late_entries) = ([100, 400][rng.pick(2)], true);
+            (self.commit_notice, self.late_entries) = ([100, 400][rng.pick(2)], true);
             self.faults &= super::fault::PAUSES;
             self.faults |= super::fault::CUTS_ENDS_AND_ORDERS;
         }
@@ -306,28 +300,25 @@ impl Model {
                 }
                 self.daemon_step(node, step);
             }
-            Event::Systemd { node, boot, ref order } => match self.machine_waits(node, boot) {
-                Wait::Never => {}
-                Wait::Until(until) => self.at(until, event),
-                Wait::No => self.carry_out(node, order.clone()),
-            },
-            Event::Lapse { node, boot, era } => match self.machine_waits(node, boot) {
-                Wait::Never => {}
-                Wait::Until(until) => self.at(until, event),
-                Wait::No => self.lapse(node, era),
-            },
-            Event::Death { node, boot, ref vm, serial } => match self.machine_waits(node, boot) {
-                Wait::Never => {}
-                Wait::Until(until) => self.at(until, event),
-                Wait::No => {
-                    let gone = self.machines[node].processes.get(vm).is_some_and(|process| {
-                        process.serial == serial && process.dies_at.is_some_and(|at| at <= self.now)
-                    });
-                    if gone {
-                        self.machines[node].processes.remove(vm);
-                    }
+            Event::Systemd { node, boot, .. }
+            | Event::Lapse { node, boot, .. }
+            | Event::Death { node, boot, .. }
+                if !self.machines[node].up || self.machines[node].boot != boot => {}
+            Event::Systemd { node, .. } | Event::Lapse { node, .. } | Event::Death { node, .. }
+                if self.machines[node].suspended_until > self.now =>
+            {
+                self.at(self.machines[node].suspended_until, event)
+            }
+            Event::Systemd { node, order, .. } => self.carry_out(node, order),
+            Event::Lapse { node, era, .. } => self.lapse(node, era),
+            Event::Death { node, vm, serial, .. } => {
+                let gone = self.machines[node].processes.get(&vm).is_some_and(|process| {
+                    process.serial == serial && process.dies_at.is_some_and(|at| at <= self.now)
+                });
+                if gone {
+                    self.machines[node].processes.remove(&vm);
                 }
-            },
+            }
             Event::Suspend { node } => self.suspend(node),
             Event::Resume => {
                 for vm in self.stopping.clone() {
@@ -354,14 +345,6 @@ impl Model {
         let paused = machine.daemon.as_ref().map_or(0, |daemon| daemon.paused_until);
         let until = machine.suspended_until.max(paused);
         (until > self.now).then_some(until)
-    }
-
-    fn machine_waits(&self, node: usize, boot: u64) -> Wait {
-        let machine = &self.machines[node];
-        if !machine.up || machine.boot != boot {
-            return Wait::Never;
-        }
-        if machine.suspended_until > self.now { Wait::Until(machine.suspended_until) } else { Wait::No }
     }
 
     /// The oracle: at most one machine executes a fenced VM.
@@ -406,19 +389,11 @@ impl Model {
         }
         None
     }
-}
 
-impl Model {
     /// The machine that executes a VM.
     pub(super) fn host_of(&self, name: &str) -> Option<usize> {
         (0..MACHINES).find(|&node| self.machines[node].executes(&vm(name), self.now))
     }
-}
-
-enum Wait {
-    No,
-    Until(u64),
-    Never,
 }
 
 /// Formats an instant in seconds.

@@ -1,6 +1,6 @@
 //! Injected faults and operator commands.
 
-use blixard_model::{Incarnation, NodeId};
+use blixard_model::NodeId;
 
 use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, VMS, next_position, node_id};
@@ -9,7 +9,7 @@ use super::machine::MachineClock;
 use super::outage::Exceptions;
 use super::raft::{Base, Disk, Payload, Raft};
 use crate::fencing::state::timings::Profile;
-use crate::fixture::{desired, register, restart};
+use crate::fixture::{begin_incarnation, desired, register, restart};
 use crate::model::command::{Command, FenceCommand};
 use crate::model::{ClusterState, Desired, Fence, Role};
 
@@ -60,10 +60,7 @@ impl Model {
             10 | 11 => self.order_something(),
             12 => self.change_voters(),
             CHANGE_TIMINGS => self.change_timings(),
-            14 => {
-                let declare = FenceCommand::DeclareLost { node: node_id(node) };
-                self.call(Command::Fence(declare));
-            }
+            14 => self.call(Command::Fence(FenceCommand::DeclareLost { node: node_id(node) })),
             15 => self.back_up(node),
             _ if self.rng.one_in(2) => self.restore(node),
             _ => {}
@@ -213,8 +210,10 @@ impl Model {
     /// peers are revoked. A host that is not a server keeps running and contacts any server that it finds.
     fn restore(&mut self, node: usize) {
         let present = self.machines[node].daemon.as_ref().map(|daemon| daemon.raft.state.clone());
-        let recovered = present.filter(|_| self.rng.one_in(2));
-        let state = recovered.unwrap_or_else(|| self.backup.clone());
+        let state = match present {
+            Some(recovered) if self.rng.one_in(2) => recovered,
+            _ => self.backup.clone(),
+        };
         if !self.may_be_restored(&state) {
             return;
         }
@@ -267,8 +266,7 @@ impl Model {
         if self.flaw == Some(Flaw::SameIncarnation) {
             return state;
         }
-        let incarnation = Incarnation(state.incarnation().0.max(self.lineage) + 1);
-        let command = Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor: None });
+        let command = begin_incarnation(state.incarnation().0.max(self.lineage) + 1, None);
         let position = next_position(&state);
         state.apply(&self.envelope(command), position).unwrap();
         state

@@ -9,7 +9,7 @@ use super::machine::Guest;
 use crate::data::state::OperationPhase;
 use crate::fencing::assignment::AssignmentSet;
 use crate::fencing::assignment::data::{Step, Transfer};
-use crate::fixture::{copied, vm};
+use crate::fixture::{copied, equal_closure, vm};
 use crate::model::command::{Command, DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
 
 impl Model {
@@ -56,7 +56,10 @@ impl Model {
         }
         let target = node_index(part.peer);
         let waiting = self.machines[target].processes.get(vm).filter(|run| run.guest == Guest::Reserved);
-        let Some(waiting) = waiting.copied().filter(|_| process.guest == Guest::Executes) else { return };
+        let Some(&waiting) = waiting else { return };
+        if process.guest != Guest::Executes {
+            return;
+        }
         self.machines[node].processes.get_mut(vm).unwrap().guest = Guest::Sealed(operation);
         if self.flaw == Some(Flaw::ReservedEpochExecutes) {
             self.resume(target, vm, waiting.epoch);
@@ -68,11 +71,7 @@ impl Model {
     }
 
     fn report_done(&mut self, node: usize, operation: OperationId, phase: OperationPhase) {
-        let report = DataReport::Phase {
-            operation,
-            phase,
-            status: PhaseStatus::Done(crate::fixture::equal_closure()),
-        };
+        let report = DataReport::Phase { operation, phase, status: PhaseStatus::Done(equal_closure()) };
         let (daemon, server) = (self.agent(node).id, self.agent(node).server);
         let envelope =
             self.envelope(Command::Data(DataCommand::Report { node: node_id(node), daemon, report }));

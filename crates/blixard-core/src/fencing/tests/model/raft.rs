@@ -56,6 +56,11 @@ impl Disk {
         changes.unwrap_or(&self.base.voters)
     }
 
+    fn to_other_voters(&self, me: usize, message: &RaftMessage) -> Vec<(usize, RaftMessage)> {
+        let others = self.voters().iter().filter(|&&voter| voter != me);
+        others.map(|&voter| (voter, message.clone())).collect()
+    }
+
     fn position(&self, at: usize, entry: &Entry) -> LogPosition {
         LogPosition { term: entry.term, index: self.base.state.applied.index + 1 + at as u64 }
     }
@@ -63,30 +68,16 @@ impl Disk {
 
 #[derive(Debug, Clone)]
 pub(super) enum RaftMessage {
-    Vote {
-        term: u64,
-        last_term: u64,
-        length: usize,
-    },
-    Voted {
-        term: u64,
-        yes: bool,
-    },
-    Append {
-        term: u64,
-        log: Log,
-        commit: usize,
-    },
+    /// A candidate asks for a vote.
+    Vote { term: u64, last_term: u64, length: usize },
+    /// The reply to `Vote`.
+    Voted { term: u64, yes: bool },
+    /// A leader sends its whole log.
+    Append { term: u64, log: Log, commit: usize },
     /// A quorum round: asks a voter whether it knows a later term.
-    Ask {
-        term: u64,
-        round: u64,
-    },
-    Appended {
-        term: u64,
-        length: usize,
-        round: u64,
-    },
+    Ask { term: u64, round: u64 },
+    /// The reply to `Append` or `Ask`.
+    Appended { term: u64, length: usize, round: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,8 +151,7 @@ impl Raft {
         self.role = Role::Candidate([me].into());
         self.leader = None;
         let vote = RaftMessage::Vote { term: disk.term, last_term: disk.last_term(), length: disk.log.len() };
-        let others = disk.voters().iter().filter(|&&voter| voter != me);
-        output.send = others.map(|&voter| (voter, vote.clone())).collect();
+        output.send = disk.to_other_voters(me, &vote);
         self.count_votes(me, disk, &mut output);
         output
     }
@@ -199,15 +189,13 @@ impl Raft {
 
     pub(super) fn broadcast(&self, me: usize, disk: &Disk) -> Vec<(usize, RaftMessage)> {
         let message = RaftMessage::Append { term: disk.term, log: Rc::clone(&disk.log), commit: self.commit };
-        let others = disk.voters().iter().filter(|&&voter| voter != me);
-        others.map(|&voter| (voter, message.clone())).collect()
+        disk.to_other_voters(me, &message)
     }
 
     /// Sends the newest round to all other voters.
     pub(super) fn ask(&self, me: usize, disk: &Disk) -> Vec<(usize, RaftMessage)> {
         let message = RaftMessage::Ask { term: disk.term, round: self.round };
-        let others = disk.voters().iter().filter(|&&voter| voter != me);
-        others.map(|&voter| (voter, message.clone())).collect()
+        disk.to_other_voters(me, &message)
     }
 
     /// The newest round that a majority has acknowledged.

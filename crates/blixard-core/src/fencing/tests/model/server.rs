@@ -15,7 +15,7 @@ use crate::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings};
 use crate::fencing::{GrantDenied, LeaderLeases};
 use crate::model::command::{Command, Envelope, FenceCommand};
 use crate::model::{ClusterState, Fence, LeaderStamp};
-use crate::scheduler;
+use crate::scheduler::{self, PlacementDecision};
 use crate::time::BootMillis;
 
 const RAFT_EVERY: u64 = SECOND / 10;
@@ -128,7 +128,7 @@ impl Model {
                 if self.entries_wait(node) {
                     continue;
                 }
-                if !self.rng.one_in(self.told) {
+                if !self.rng.one_in(self.commit_notice) {
                     *commit = 0;
                 }
             }
@@ -244,15 +244,14 @@ impl Model {
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
         let Some(leading) = &mut daemon.leading else {
-            let leader = daemon.raft.leader.filter(|&leader| leader != node);
-            if let Some(leader) = leader {
+            if let Some(leader) = daemon.raft.leader.filter(|&leader| leader != node) {
                 self.send(node, leader, Message::Heartbeat(heartbeat));
             }
             return;
         };
         let stamp = leading.leases.stamp();
         let duty = leading.leases.heard(&daemon.raft.state, &heartbeat);
-        let duty = duty.filter(|_| !heartbeat.stopping || self.flaw != Some(Flaw::UncommittedExtension));
+        let skips_duty = heartbeat.stopping && self.flaw == Some(Flaw::UncommittedExtension);
         if self.flaw == Some(Flaw::LeaderLease) {
             let delay = self.task();
             self.step(node, delay, Step::Assemble { heartbeat: Rc::clone(&heartbeat), received, stamp });
@@ -263,7 +262,7 @@ impl Model {
             self.send_raft(node, sent);
             self.confirm(node);
         }
-        if let Some(duty) = duty {
+        if !skips_duty && let Some(duty) = duty {
             self.propose_soon(node, Command::Fence(duty));
         }
     }
@@ -375,8 +374,7 @@ impl Model {
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
         if !daemon.raft.leads() {
-            let leader = daemon.raft.leader.filter(|&leader| leader != node);
-            if let Some(leader) = leader {
+            if let Some(leader) = daemon.raft.leader.filter(|&leader| leader != node) {
                 self.send(node, leader, Message::Propose(envelope));
             }
             return;
@@ -393,10 +391,6 @@ fn placements(state: &ClusterState, wall: crate::time::UnixMillis) -> Vec<Comman
     let mut state = state.clone();
     state.vms.values_mut().for_each(|vm| vm.last_host = None);
     let plan = scheduler::plan(&state, wall);
-    let place = |decided: scheduler::PlacementDecision| Command::Place {
-        vm: decided.vm,
-        node: decided.node,
-        epoch: decided.epoch,
-    };
+    let place = |PlacementDecision { vm, node, epoch }| Command::Place { vm, node, epoch };
     plan.placements.into_iter().map(place).collect()
 }

@@ -16,7 +16,7 @@ const SEEDS: u64 = 34;
 fn seeds() -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     match number("BLIXARD_LEASE_SEED") {
-        Some(one) => one..one + 1,
+        Some(seed) => seed..seed + 1,
         None => 0..number("BLIXARD_LEASE_SEEDS").unwrap_or(SEEDS),
     }
 }
@@ -266,8 +266,9 @@ fn outage_kills_only_movable_vms_and_none_while_paused() {
 #[test]
 fn replaced_vm_overlaps_only_until_its_host_reconnects() {
     let mut model = calm(Exceptions::All, 0, None);
-    let instances =
-        |model: &Model| model.machines.iter().filter(|one| one.executes(&vm(REPLACED), model.now)).count();
+    let instances = |model: &Model| {
+        model.machines.iter().filter(|machine| machine.executes(&vm(REPLACED), model.now)).count()
+    };
     let host = model.host_of(REPLACED).unwrap();
     for other in (0..MACHINES).filter(|&other| other != host) {
         model.block(host, other, 70 * SECOND);
