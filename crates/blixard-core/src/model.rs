@@ -264,7 +264,8 @@ impl ClusterState {
 
     /// The resources that a VM uses on its host.
     pub(crate) fn usage_of(&self, id: &VmId, vm: &Vm) -> Usage {
-        self.usage_with(id, vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
+        let next = if vm.restart == Restart::Leaves { None } else { self.target_spec(vm) };
+        self.usage_with(id, vm, next)
     }
 
     /// The resources that a VM uses if it is to run the spec `next`: the maximum of the old and the new generation,

@@ -113,7 +113,7 @@ impl ClusterState {
         vms: impl IntoIterator<Item = &'a VmId>,
         by: Option<Principal>,
     ) -> Result<(), AccessRejection> {
-        let Some(by) = by.filter(|_| self.access.policy.is_some()) else { return Ok(()) };
+        let (Some(by), Some(_)) = (by, &self.access.policy) else { return Ok(()) };
         let grants = self.grants(by);
         match vms.into_iter().map(VmId::tenant).find(|tenant| !grants.has(tenant, TenantRole::Deployer)) {
             Some(tenant) => Err(AccessRejection::NotDeployer { by, tenant: tenant.clone() }),

@@ -102,7 +102,7 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
     if !state.nodes.contains_key(&survivor) {
         return Err(CannotRecover::NoMember(survivor));
     }
-    let gone = |id: NodeId| state.nodes.get(&id).filter(|_| id != survivor).map(|node| node.name.clone());
+    let gone = |id: NodeId| if id == survivor { None } else { Some(state.nodes.get(&id)?.name.clone()) };
     let volumes = state.volumes.iter().flat_map(|(vm, volumes)| {
         let of = move |name| VolumeId { vm: vm.clone(), name };
         volumes.iter().filter_map(move |(name, volume)| Some((of(name.clone()), gone(volume.stored_on()?)?)))

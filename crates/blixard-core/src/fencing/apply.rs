@@ -13,7 +13,6 @@ use crate::model::{
     ClusterState, Deadlines, Eligibility, EventKind, Feature, Fence, InPartition, LeaderStamp, Node,
     Presence, Quarantine, Role, Run, Unplaced, Vm, floor_of,
 };
-use crate::time::UnixMillis;
 
 impl ClusterState {
     pub(crate) fn fence(
@@ -47,13 +46,9 @@ impl ClusterState {
                 Ok(if before == Quarantine::Over { Outcome::Unchanged } else { context.changed() })
             }
             FenceCommand::Drain { node, max_parallel, within_ms, moves_volumes } => {
-                let deadline = within_ms.map(|ms| UnixMillis(context.at.0.saturating_add(ms)));
-                self.set_eligibility(
-                    node,
-                    Eligibility::Draining { max_parallel, deadline },
-                    moves_volumes,
-                    context,
-                )
+                let deadline = within_ms.map(|ms| context.at.plus(ms));
+                let draining = Eligibility::Draining { max_parallel, deadline };
+                self.set_eligibility(node, draining, moves_volumes, context)
             }
             FenceCommand::SetEligibility { node, eligibility } => {
                 self.set_eligibility(node, eligibility, false, context)
@@ -78,6 +73,12 @@ impl ClusterState {
 
     pub(crate) fn known_node(&mut self, node: NodeId) -> Result<&mut Node, Rejection> {
         self.nodes.get_mut(&node).ok_or(Rejection::UnknownNode { node })
+    }
+
+    fn node_with_session(&mut self, node: NodeId, daemon: DaemonId) -> Result<&mut Node, Rejection> {
+        let host = self.known_node(node)?;
+        let is_open = host.session.as_ref().is_some_and(|session| session.daemon == daemon);
+        if is_open { Ok(host) } else { Err(Rejection::StaleSession { node }) }
     }
 
     fn node_lost(
@@ -159,14 +160,14 @@ impl ClusterState {
     /// Ends the placements of the VMs that match `which`, on one host or on all hosts.
     pub(crate) fn end_placements(
         &mut self,
-        of: Option<NodeId>,
+        host: Option<NodeId>,
         which: impl Fn(&Self, &Vm) -> bool,
         context: ApplyContext,
     ) -> usize {
         let placed = self.vms.iter().filter(|(_, vm)| which(self, vm));
         let placed: Vec<(VmId, Epoch, NodeId)> = placed
             .filter_map(|(id, vm)| match vm.run {
-                Run::Placed { node, epoch, .. } if of.is_none_or(|of| of == node) => {
+                Run::Placed { node, epoch, .. } if host.is_none_or(|host| host == node) => {
                     Some((id.clone(), epoch, node))
                 }
                 Run::Placed { .. } | Run::Unplaced { .. } => None,
@@ -185,11 +186,8 @@ impl ClusterState {
         held: Revision,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let since = self.fencing.since.filter(|_| self.pause.is_none());
-        let host = self.known_node(node)?;
-        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
-            return Err(Rejection::StaleSession { node });
-        }
+        let since = if self.pause.is_none() { self.fencing.since } else { None };
+        let host = self.node_with_session(node, daemon)?;
         // Only leases granted from revision `since` onwards have a deadline. An older one dates from when there was one
         // host, or from before the end of a pause.
         if since.is_none_or(|since| held < since) {
@@ -233,9 +231,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         survivor.map(|node| self.known_node(node).map(drop)).transpose()?;
-        let Some(identity) = self.identity.as_mut() else {
-            return Err(Rejection::NotInitialised);
-        };
+        let identity = self.identity.as_mut().ok_or(Rejection::NotInitialised)?;
         if incarnation == identity.incarnation {
             return Ok(Outcome::Unchanged);
         }

@@ -150,7 +150,7 @@ pub(crate) fn mac_text(mac: [u8; 6]) -> String {
 }
 
 impl RunIntent {
-    /// Returns these run instructions with the Unix account that the VM will use: the one in the spec, or else `own`,
+    /// Returns these run instructions with the Unix account that the VM will use: the one in the spec, or else `account`,
     /// the VM's dedicated account on its host. Units, taps and images belong to `spec.account` of the result.
     #[must_use]
     pub fn under(&self, account: Account) -> Self {
@@ -259,10 +259,8 @@ impl Index {
             spec.arguments = Some(run.arguments.clone());
         }
         let owner = state.owner_of(id);
-        if let Some(identity) = spec
-            .identity
-            .as_mut()
-            .filter(|_| !state.instance_name(id).is_named(owner) || state.key_name(owner) != owner)
+        if let Some(identity) = &mut spec.identity
+            && (!state.instance_name(id).is_named(owner) || state.key_name(owner) != owner)
         {
             let (host_name, machine_id) =
                 (identity.host_name_of(owner), identity.machine_id_of(state.key_name(owner)));
@@ -293,6 +291,31 @@ impl Index {
             continues,
             expectations: Expectations::of(state, id),
         }))
+    }
+
+    fn arriving_copy(&self, state: &ClusterState, id: &VmId, host: NodeId) -> Option<StandbyCopy> {
+        let (operation, moved) = state.data.pending_move(id).filter(|(_, moved)| moved.to == host)?;
+        let vm = state.vms.get(id)?;
+        let is_fetching = operation.phase == OperationPhase::Fetching;
+        let lacks = if is_fetching { self.wanted_closure(state, vm, host) } else { None };
+        Some(StandbyCopy { epoch: moved.epoch, retained: vm.generations.keys().copied().collect(), lacks })
+    }
+
+    fn reservation(&self, state: &ClusterState, id: &VmId, host: NodeId) -> Option<Assignment> {
+        let (operation, moved) = state.data.pending_move(id)?;
+        let is_prepared = !matches!(
+            operation.phase,
+            OperationPhase::Preparing | OperationPhase::Fetching | OperationPhase::Comparing
+        );
+        if moved.to != host || moved.method != MoveMethod::Live || !is_prepared {
+            return None;
+        }
+        let mut run = self.run_intent(state, id, host, moved.in_partition)?;
+        // The waiting hypervisor stays if a deployment changes only settings. It is updated in place after the commit.
+        run.generation = operation.generation.unwrap_or(run.generation);
+        run.continues = None;
+        run.volumes.values_mut().for_each(|volume| volume.epoch = moved.epoch);
+        Some(Assignment { epoch: moved.epoch, intent: Intent::Receive(run) })
     }
 
     /// The cluster nodes that have or had a closure, most likely first. A builder keeps the closure as long as the
@@ -338,45 +361,13 @@ fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Definition) 
 
 fn volumes(state: &ClusterState, id: &VmId, spec: &Definition) -> BTreeMap<VolumeName, VolumeInstance> {
     // If the creation of a disk image was interrupted, the image may be missing, and the host must then create it.
-    let made =
-        |record: &Volume| if record.made == Creation::Begun { Creation::Reserved } else { record.made };
     let instance = |record: &Volume| VolumeInstance {
         epoch: record.instance,
-        made: made(record),
+        made: if record.made == Creation::Begun { Creation::Reserved } else { record.made },
         rbd: record.rbd.clone(),
     };
     let recorded = state.managed_volumes(id, spec);
     recorded.filter_map(|(name, _, record)| Some((name, instance(record?)))).collect()
-}
-
-impl Index {
-    fn arriving_copy(&self, state: &ClusterState, id: &VmId, host: NodeId) -> Option<StandbyCopy> {
-        let (operation, moved) = state.data.pending_move(id).filter(|(_, moved)| moved.to == host)?;
-        let vm = state.vms.get(id)?;
-        let lacks =
-            vm.target_generation().filter(|_| operation.phase == OperationPhase::Fetching).map(|target| {
-                let (closure, sources) = (target.closure.clone(), self.sources(state, &target.closure, host));
-                Box::new(WantedClosure { generation: vm.target, closure, sources })
-            });
-        Some(StandbyCopy { epoch: moved.epoch, retained: vm.generations.keys().copied().collect(), lacks })
-    }
-
-    fn reservation(&self, state: &ClusterState, id: &VmId, host: NodeId) -> Option<Assignment> {
-        let (operation, moved) = state.data.pending_move(id)?;
-        let is_prepared = !matches!(
-            operation.phase,
-            OperationPhase::Preparing | OperationPhase::Fetching | OperationPhase::Comparing
-        );
-        if moved.to != host || moved.method != MoveMethod::Live || !is_prepared {
-            return None;
-        }
-        let mut run = self.run_intent(state, id, host, moved.in_partition)?;
-        // The waiting hypervisor stays if a deployment changes only settings. It is updated in place after the commit.
-        run.generation = operation.generation.unwrap_or(run.generation);
-        run.continues = None;
-        run.volumes.values_mut().for_each(|volume| volume.epoch = moved.epoch);
-        Some(Assignment { epoch: moved.epoch, intent: Intent::Receive(run) })
-    }
 }
 
 #[cfg(test)]

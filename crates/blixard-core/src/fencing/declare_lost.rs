@@ -51,7 +51,7 @@ impl Objection {
 
 /// All objections to declaring a node lost. For a node that is already lost, the only possible objection is that some
 /// of its VMs may keep running.
-pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Vec<Objection> {
+pub fn objections(state: &ClusterState, id: NodeId, reachability: Reachability) -> Vec<Objection> {
     let Some(node) = state.nodes.get(&id).filter(|node| node.fence != Fence::None) else {
         return Vec::new();
     };
@@ -62,19 +62,15 @@ pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Ve
     if node.presence != Presence::Present {
         return kept.into_iter().collect();
     }
-    let other = |(&other, of): (&NodeId, &Node)| other != id && takes_vms(of);
+    let other = |(&other, node): (&NodeId, &Node)| other != id && host::admits(node).is_ok();
     let alone = !state.nodes.iter().any(other);
     let all = [
-        (answers == Reachability::Reachable).then_some(Objection::StillReachable),
+        (reachability == Reachability::Reachable).then_some(Objection::StillReachable),
         (alone && !here.is_empty()).then_some(Objection::OnlyHost { vms: here.len() }),
         (node.fence != Fence::Armed).then_some(Objection::NoLease),
         kept,
     ];
     all.into_iter().flatten().collect()
-}
-
-fn takes_vms(node: &Node) -> bool {
-    host::admits(node).is_ok()
 }
 
 #[cfg(test)]

@@ -156,7 +156,7 @@ impl GrantGate {
 
     /// The cluster incarnation and state revision of the host's current VM assignments.
     pub fn holds(&self) -> Option<(Incarnation, Revision)> {
-        self.newest.filter(|_| self.held.is_some())
+        self.held.as_ref().and(self.newest)
     }
 
     /// The host's current VM assignments, or `None` before the leader has sent any.
@@ -182,9 +182,9 @@ impl GrantGate {
     /// change if the grant is not for an outstanding heartbeat of this daemon, is older than the current assignments,
     /// or has already expired.
     pub fn take(&mut self, grant: Grant, now: BootMillis) -> Result<LeaseDeadline, GrantRefusal> {
-        let sent_at = self.sent_at.get(&grant.n).filter(|_| grant.n > self.answered);
-        let Some(&sent_at) = sent_at else {
-            return Err(GrantRefusal::OtherHeartbeat { n: grant.n, outstanding: self.sent });
+        let sent_at = match self.sent_at.get(&grant.n) {
+            Some(&sent_at) if grant.n > self.answered => sent_at,
+            _ => return Err(GrantRefusal::OtherHeartbeat { n: grant.n, outstanding: self.sent }),
         };
         let stamp = (grant.incarnation, grant.revision);
         if self.newest.is_some_and(|newest| stamp < newest) {

@@ -181,7 +181,10 @@ impl LeaderLeases {
         if heartbeat.stopping && !is_extended && state.restart_lease_ms(node) > 0 {
             return Some(FenceCommand::ExtendLease { node, daemon });
         }
-        if let Some(extension) = host.extension.filter(|_| !is_extended && heartbeat.voids_earlier) {
+        if !is_extended
+            && heartbeat.voids_earlier
+            && let Some(extension) = host.extension
+        {
             return Some(FenceCommand::EndExtension { node, since: extension.since, stamp: self.stamp });
         }
         let held = heartbeat.fenced_by?;

@@ -196,7 +196,7 @@ pub struct LeaseExtension {
 impl ClusterState {
     /// The duration of the next ordinary lease that the leader grants, or `None` if leases have no deadline.
     pub fn lease_ms(&self) -> Option<u64> {
-        self.fencing.since.filter(|_| self.pause.is_none()).map(|_| self.fencing.timings.lease_ms)
+        (self.fencing.since.is_some() && self.pause.is_none()).then_some(self.fencing.timings.lease_ms)
     }
 
     /// The lease that a host's daemon can obtain when it is stopped on purpose. 0 if it can obtain none.

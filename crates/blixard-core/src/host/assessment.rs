@@ -211,14 +211,16 @@ impl Assessor {
     }
 
     fn await_ports(&mut self, evidence: &Evidence) -> Round {
-        let Some(expected) = evidence.expectations.as_ref().filter(|_| self.listed.is_none()) else {
-            return Round::Passed;
+        let expected = match &evidence.expectations {
+            Some(expected) if self.listed.is_none() => expected,
+            _ => return Round::Passed,
         };
         let now = evidence.now;
         let has_time = now.since(*self.ready_since.get_or_insert(now)) < PORT_GRACE_MS && now < self.deadline;
         let missing = expected.required.iter().find_map(|port| self.diagnosis.port_problem(*port));
         // One closed port of a proven generation must not take the traffic of its others.
-        if let Some(problem) = missing.filter(|_| !expected.is_proven || self.diagnosis.open_ports.is_empty())
+        if let Some(problem) = missing
+            && (!expected.is_proven || self.diagnosis.open_ports.is_empty())
         {
             return Round::Failed(problem);
         }

@@ -154,10 +154,13 @@ fn further_links(
     for (name, mac) in spec.lans() {
         let (tap, outer) = (format!("lan-{name}"), format!("outer{}", links.len()));
         let lan = layout.lans.get(name).ok_or_else(|| NoLan(format!("network.lans.{name}")))?;
-        let joined = mac
-            .filter(|_| !spec.isolated)
-            .map(|mac| on_lan(namespace, [&tap, &outer], mac, lan, MacvtapMode::Bridge));
-        links.push([add_tap(namespace, &tap, spec), joined.unwrap_or_default()].concat());
+        let mut setup = add_tap(namespace, &tap, spec);
+        if !spec.isolated
+            && let Some(mac) = mac
+        {
+            setup.extend(on_lan(namespace, [&tap, &outer], mac, lan, MacvtapMode::Bridge));
+        }
+        links.push(setup);
     }
     for Interface { id, mac, bridge, macvtap, .. } in spec.host_interfaces().filter(|_| has_tap(spec)) {
         let (mut setup, outer) = (add_tap(namespace, id, spec), format!("outer{}", links.len()));

@@ -143,9 +143,9 @@ pub fn plan(
             plan.actions.extend(memory.work.cancellation(assignment).map(|action| (vm.clone(), action)));
             continue;
         }
-        let step = match granted.discarded.get(vm).filter(|_| unit.is_none()) {
-            Some(epoch) => cleanup::discard(*epoch, memory),
-            None => lifecycle::step(assignment, unit, memory, now),
+        let step = match granted.discarded.get(vm) {
+            Some(epoch) if unit.is_none() => cleanup::discard(*epoch, memory),
+            _ => lifecycle::step(assignment, unit, memory, now),
         };
         let step = match (step, granted.deleted_volumes.get(vm)) {
             (Step::Wait(again), Some(volumes)) => cleanup::delete_volumes(volumes, memory, again),

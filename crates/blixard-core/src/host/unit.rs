@@ -108,7 +108,7 @@ pub fn run_unit(
 ) -> TransientUnit {
     let spec = &run.spec;
     let kept = spec.placement.on_partition == OnPartition::Keep;
-    let lease = lease.filter(|_| !kept);
+    let lease = if kept { None } else { lease };
     let vcpus = u64::from(spec.resources.vcpus);
     let (working_directory, runtime_directory) = (layout.vm_state_dir(vm), layout.vm_runtime_dir(vm));
     TransientUnit {
@@ -289,16 +289,14 @@ pub fn taps(spec: &Definition, bridge: Option<&str>) -> Vec<Tap> {
         id: interface.id.clone(),
         account: spec.account.clone(),
         multi_queue: interface.multi_queue,
-        bridge: interface
-            .bridge
-            .as_deref()
-            .or(bridge)
-            .filter(|_| interface.macvtap.is_none())
-            .map(str::to_owned),
+        bridge: match interface.macvtap {
+            Some(_) => None,
+            None => interface.bridge.as_deref().or(bridge).map(str::to_owned),
+        },
         macvtap: interface.macvtap.clone().map(|macvtap| (macvtap, interface.mac.clone())),
     };
     // A VM with a namespace has its taps there.
-    spec.host_interfaces().filter(|_| !has_tap(spec)).map(tap).collect()
+    if has_tap(spec) { Vec::new() } else { spec.host_interfaces().map(tap).collect() }
 }
 
 /// Minimum delay before systemd restarts a VM that depends on the host's lease. A VM that was killed at lease expiry

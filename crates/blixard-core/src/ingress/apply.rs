@@ -89,7 +89,7 @@ impl ClusterState {
                 // Repeated failures would push other events out.
                 let is_first = record.error.is_none();
                 record.fail(failure, context.at);
-                let reason = record.error.clone().filter(|_| is_first);
+                let reason = if is_first { record.error.clone() } else { None };
                 reason.map(|reason| IngressChange::CertificateFailed { name: name.clone(), reason })
             }
         };
@@ -204,9 +204,8 @@ impl ClusterState {
                             && !is_rolling(workload))
             };
             let next = workloads.iter().copied().find(|workload| is_next(*workload));
-            let next = next
-                .or_else(|| workloads.first().copied().filter(|_| !workloads.contains(&&current)))
-                .cloned();
+            let fallback = if workloads.contains(&&current) { None } else { workloads.first().copied() };
+            let next = next.or(fallback).cloned();
             let is_decided = workloads.len() <= 1;
             if let Some(workload) = next {
                 self.ingress.revision = context.revision;

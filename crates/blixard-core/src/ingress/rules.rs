@@ -204,7 +204,7 @@ impl ClusterState {
     ) -> Option<UnixMillis> {
         let unknown = Certificate::default();
         let record = self.ingress.certificates.get(name).unwrap_or(&unknown);
-        let issued = record.issued.as_ref().filter(|_| !record.is_requested);
+        let issued = if record.is_requested { None } else { record.issued.as_ref() };
         let wanted = match (source, issued.map(|issued| (issued, &issued.origin))) {
             (CertificateSupply::Secret(secret), Some((_, Origin::Secret { id, version })))
                 if id == secret

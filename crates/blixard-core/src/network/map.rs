@@ -241,7 +241,7 @@ impl MapVm {
             && host.is_some_and(|host| host.presence == Presence::Present);
         // A deleted VM that has stopped holds no claims, so another VM may already publish its ports.
         let has_claims = vm.deletion == Deletion::Keep || node.is_some();
-        let spec = running.or_else(|| state.target_spec(vm)).filter(|_| has_claims);
+        let spec = if has_claims { running.or_else(|| state.target_spec(vm)) } else { None };
         let network = spec.and_then(|spec| spec.network.as_ref());
         let allow_from = network.map_or_default(|network| network.allow_from.clone());
         let workload = group.as_ref().unwrap_or(owner);

@@ -18,7 +18,7 @@ pub type Underlay = BTreeMap<NodeId, IpAddr>;
 impl NetworkMap {
     /// The cluster's range, if a VM has an address. Until then hosts leave their network alone.
     pub fn active_range(&self) -> Option<AddressRange> {
-        self.range.filter(|_| !self.vms.is_empty())
+        if self.vms.is_empty() { None } else { self.range }
     }
 
     /// Whether the hosts need a tunnel.

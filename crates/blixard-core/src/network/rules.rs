@@ -38,7 +38,9 @@ impl ClusterState {
                 added.insert(&definition.vm);
             }
         }
-        if let Some(range) = self.network.range.filter(|_| !added.is_empty()) {
+        if !added.is_empty()
+            && let Some(range) = self.network.range
+        {
             found.extend(self.check_range(range, &added, None).err());
         }
         found

@@ -214,7 +214,7 @@ impl MapProxy {
         let enabled = state.network.reports.iter().filter(|(_, report)| report.proxy.is_some());
         Self {
             revision: state.ingress.revision,
-            thumbprint: state.ingress.thumbprint.filter(|_| state.ingress.policy.acme.is_some()),
+            thumbprint: state.ingress.policy.acme.as_ref().and(state.ingress.thumbprint),
             trusted: state.ingress.policy.trusted_proxies.clone(),
             key_holders: enabled.map(|(id, _)| *id).filter(|id| state.may_terminate_tls(*id)).collect(),
             on_trial: (state.data.trials.keys())

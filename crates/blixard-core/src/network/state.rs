@@ -47,7 +47,10 @@ impl ClusterNetwork {
 
     /// Chooses `count` free addresses, which the caller must record. Returns fewer if the range is full or unset.
     pub(crate) fn allocate(&mut self, count: usize) -> Vec<Ipv4Addr> {
-        let Some(range) = self.range.filter(|_| count > 0) else { return Vec::new() };
+        let range = match self.range {
+            Some(range) if count > 0 => range,
+            _ => return Vec::new(),
+        };
         let tunnels = self.tunnels.values().map(|tunnel| tunnel.address);
         let used: BTreeSet<Ipv4Addr> = self.addresses.values().copied().chain(tunnels).collect();
         let first = range.gateway().to_bits() + 1;

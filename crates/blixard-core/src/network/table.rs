@@ -94,9 +94,14 @@ fn proxies(map: &NetworkMap, node: NodeId, underlay: &Underlay, range: AddressRa
     let mut redirects = String::new();
     for (id, host) in map.nodes.iter().filter(|(id, _)| **id != node && map.proxy.hosts.contains(id)) {
         // A host can report any address, and would then receive the guests' requests for it.
-        let reported = host.report.addresses.iter().copied().filter(|_| map.proxy.key_holders.contains(id));
-        let addresses: BTreeSet<_> = reported.chain(underlay.get(id).and_then(ipv4)).collect();
-        for port in ports_of(id).into_iter().flatten().filter(|_| !addresses.is_empty()) {
+        let mut addresses: BTreeSet<_> = underlay.get(id).and_then(ipv4).into_iter().collect();
+        if map.proxy.key_holders.contains(id) {
+            addresses.extend(&host.report.addresses);
+        }
+        if addresses.is_empty() {
+            continue;
+        }
+        for port in ports_of(id).into_iter().flatten() {
             let remote = host.tunnel.as_ref().map(|tunnel| tunnel.address);
             if let Some(target) = local_ports.contains(port).then(|| range.gateway()).or(remote) {
                 redirects +=

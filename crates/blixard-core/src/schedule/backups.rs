@@ -82,8 +82,8 @@ pub fn health(
 /// `None` if the VM has no backups.
 pub fn health_of(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<BackupHealth> {
     let protected = state.data.protected.get(id)?;
-    let schedule =
-        protected.settings.backup.as_ref()?.schedule.as_ref().filter(|_| state.volumes.contains_key(id));
+    let backup = protected.settings.backup.as_ref()?;
+    let schedule = if state.volumes.contains_key(id) { backup.schedule.as_ref() } else { None };
     let is_running =
         state.data.operations.get(id).is_some_and(|open| matches!(open.kind, OperationKind::Backup { .. }));
     Some(match health(schedule, &protected.backups, is_running, now) {

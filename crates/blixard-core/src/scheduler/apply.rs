@@ -10,6 +10,13 @@ use crate::model::{
     cut_reason,
 };
 
+/// A standby host's report on whether it prefetched a VM's closure.
+#[derive(Clone, Copy)]
+pub(crate) struct PrefetchResult<'a> {
+    pub(crate) generation: GenerationNumber,
+    pub(crate) last_error: Option<&'a str>,
+}
+
 impl ClusterState {
     pub(crate) fn change_placement(
         &mut self,
@@ -113,18 +120,9 @@ impl ClusterState {
         self.note(context, EventKind::Preempted { vm: id.clone(), by: by.clone() });
         Ok(context.changed())
     }
-}
 
-/// A standby host's report on whether it prefetched a VM's closure.
-#[derive(Clone, Copy)]
-pub(crate) struct PrefetchResult<'a> {
-    pub(crate) generation: GenerationNumber,
-    pub(crate) last_error: Option<&'a str>,
-}
-
-impl ClusterState {
     /// Sets or clears the host that prefetches a VM's closure. Before state machine version 10, the VM must be placed.
-    pub(crate) fn set_standby(
+    fn set_standby(
         &mut self,
         id: &VmId,
         epoch: Epoch,
@@ -176,8 +174,10 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get_mut(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-        let appointed = vm.standbys.of(node, epoch).filter(|_| vm.generations.contains_key(&generation));
-        let standby = appointed.ok_or_else(|| Rejection::OtherEpoch { vm: id.clone(), node, epoch })?;
+        let standby = match vm.standbys.of(node, epoch) {
+            Some(standby) if vm.generations.contains_key(&generation) => standby,
+            _ => return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch }),
+        };
         let last_error = last_error.map(|last_error| cut_reason(last_error).to_owned());
         let known = standby.has.contains(&generation);
         if standby.last_error == last_error && known == last_error.is_none() {

@@ -95,7 +95,7 @@ fn list(vms: &[VmId]) -> String {
 /// Plans the next moves off draining hosts.
 pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     let mut plan = DrainPlan::default();
-    let drains = |(&node, of): (&NodeId, &crate::model::Node)| match of.eligibility {
+    let drains = |(&node, host): (&NodeId, &crate::model::Node)| match host.eligibility {
         Eligibility::Draining { max_parallel, deadline } => Some((node, max_parallel, deadline)),
         Eligibility::Open | Eligibility::Cordoned => None,
     };
@@ -112,7 +112,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     let mut budgets = Budgets::default();
     for (node, max_parallel, deadline) in drains {
         let forced = deadline.is_some_and(|deadline| now >= deadline);
-        if let Some(deadline) = deadline.filter(|_| !forced) {
+        if !forced && let Some(deadline) = deadline {
             plan.again_at = Some(plan.again_at.map_or(deadline, |at| at.min(deadline)));
         }
         let at_a_time = (!forced).then_some(max_parallel);
@@ -165,7 +165,9 @@ fn drain(
         };
         if state.is_task(vm) {
             plan.staying.insert(id.clone(), DrainBlocker::Task);
-        } else if let Some(second) = state.spare_name(id).filter(|_| state.rollouts.surges.contains_key(id)) {
+        } else if state.rollouts.surges.contains_key(id)
+            && let Some(second) = state.spare_name(id)
+        {
             plan.staying.insert(id.clone(), DrainBlocker::SecondInstance(second));
         } else if on_the_way.len() >= at_a_time.max(1) as usize {
             plan.staying.insert(id.clone(), DrainBlocker::Others(on_the_way.clone()));

@@ -53,19 +53,19 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
     let (mut planner, gate) = (Planner::of(state), Gate::of(state));
     planner.forget(id);
     let requirements = planner.requirements(state, vm.target_generation()?)?;
-    let mut good = Vec::new();
-    let mut bad = Vec::new();
-    for (&node, of) in &state.nodes {
-        let name = of.name.clone();
+    let mut eligible = Vec::new();
+    let mut ineligible = Vec::new();
+    for (&node, host) in &state.nodes {
+        let name = host.name.clone();
         match planner.score(state, gate, node, &requirements, Subject { id, vm }) {
-            Ok((rank, score)) => good.push((rank, Verdict { node, name, result: Ok(score) })),
-            Err(reason) => bad.push(Verdict { node, name, result: Err(reason) }),
+            Ok((rank, score)) => eligible.push((rank, Verdict { node, name, result: Ok(score) })),
+            Err(reason) => ineligible.push(Verdict { node, name, result: Err(reason) }),
         }
     }
-    good.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
-    prefer_copy(&mut good);
-    let best = good.first().map(|(rank, _)| rank.node());
-    let verdicts = good.into_iter().map(|(_, verdict)| verdict).chain(bad).collect();
+    eligible.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
+    prefer_copy(&mut eligible);
+    let best = eligible.first().map(|(rank, _)| rank.node());
+    let verdicts = eligible.into_iter().map(|(_, verdict)| verdict).chain(ineligible).collect();
     Some(Explanation { host: vm.run.host(), waiting, best, verdicts })
 }
 

@@ -46,8 +46,8 @@ pub fn choose_for(
         let planned = state.plan_operation(id, &kind(MoveRequest { to, live, is_drain: false }));
         match planned {
             Ok(operation) => {
-                eligible
-                    .push((operation.as_move().is_some_and(|moved| moved.method == MoveMethod::Live), to));
+                let is_live = operation.as_move().is_some_and(|moved| moved.method == MoveMethod::Live);
+                eligible.push((is_live, to));
             }
             Err(Rejection::Data(DataRejection::Target { node, reason, .. })) => {
                 refusals.push(format!("{node}: {reason}"));

@@ -47,7 +47,8 @@ pub struct Planner {
     /// Cached scheduling requirements of VMs, keyed by the hash of their spec and by their Nix platform.
     shapes: BTreeMap<(Sha256Hash, Option<Sha256Hash>), BTreeMap<String, Arc<VmRequirements>>>,
     orders: Orders,
-    /// The hosts whose position in the scheduler's ranking must be recomputed.
+    /// The hosts whose usage has changed. They are sorted again only before the next choice, because it can change
+    /// several times until then.
     unsorted: BTreeSet<NodeId>,
     affinity_index: AffinityIndex,
     claim_index: devices::ClaimIndex,
@@ -129,7 +130,9 @@ impl Planner {
         // The VMs that are being preempted. They are looked up once, and only if a VM finds no host.
         let mut victims = None;
         let mut next = self.pending.first().cloned();
-        while let Some(key) = next.filter(|_| plan.placements.len() < most) {
+        while plan.placements.len() < most
+            && let Some(key) = next
+        {
             next = self.pending.range((Bound::Excluded(&key), Bound::Unbounded)).next().cloned();
             let (_, _, id) = key;
             let Some(vm) = state.vms.get(&id).filter(|vm| !state.needs_own_name(&id, vm)) else { continue };
@@ -153,7 +156,11 @@ impl Planner {
                 if let Some(WaitingOn::Volume { backup, .. }) = &mut waiting {
                     *backup = state.last_backup(&id, now);
                 }
-                self.reserve_capacity(state, &id, vm, victims);
+                // The victims do not all stop at the same time, and no other VM may take the freed capacity meanwhile.
+                if let Some(&(_, node)) = victims.first() {
+                    self.take(&id, node, Pinning::of(state, &id, vm).new);
+                    self.tentative.push(id.clone());
+                }
                 waiting
             };
             if let Some(WaitingOn::Backoff { until, .. }) = waiting {
@@ -162,14 +169,6 @@ impl Planner {
             plan.waiting.extend(waiting.map(|waiting| (id, waiting)));
         }
         plan
-    }
-
-    /// Reserves the host on which VMs are being preempted for this pending VM. The preempted VMs do not all stop at the
-    /// same time, and no other VM may take the freed capacity meanwhile.
-    fn reserve_capacity(&mut self, state: &ClusterState, id: &VmId, vm: &Vm, victims: &[Victim<'_>]) {
-        let Some(&(_, node)) = victims.first() else { return };
-        self.take(id, node, Pinning::of(state, id, vm).new);
-        self.tentative.push(id.clone());
     }
 
     /// The best eligible host for a VM, and the disk space that the VM's new volumes will use there.
@@ -191,19 +190,16 @@ impl Planner {
         }
         self.sort();
         let takes = requirements.takes.and(pinning.new);
-        let rank_of = |hosts: &BTreeMap<NodeId, Host>, node: NodeId| {
-            rank(hosts, state, &requirements.requirement, node)
-        };
         let order = self.orders.get(&requirements.requirement, |order| {
             for &node in self.hosts.keys() {
-                order.set(node, rank_of(&self.hosts, node));
+                order.set(node, rank(&self.hosts, state, &requirements.requirement, node));
             }
         });
         let applicant = devices::Applicant { requirements: &requirements, last_host: vm.last_host };
         let good = |node| {
             gate.lets(node) && devices::are_free(state, &self.vms, &self.claim_index, node, applicant).is_ok()
         };
-        let room = |node| self.hosts.get(&node).filter(|_| good(node)).and_then(Host::room);
+        let room = |node| if good(node) { self.hosts.get(&node)?.room() } else { None };
         let points = score::points(state, &self.affinity_index, &requirements, vm);
         let strategy = requirements.requirement.strategy;
         let plain = order.best(strategy, takes, |node| points.contains_key(&node), room);
@@ -254,7 +250,7 @@ impl Planner {
         if let Some(host) = self.hosts.get_mut(&node) {
             host.used = host.used.without(takes);
         }
-        self.load_changed(node);
+        self.unsorted.insert(node);
     }
 
     /// Places a VM on a host in the planner's cached view. The cluster state is unchanged.
@@ -263,7 +259,9 @@ impl Planner {
         // On the new host the VM needs the devices of its target generation, not of the one that it ran.
         known.devices.clone_from(&known.requirements.requirement.host.devices);
         let takes = known.requirements.takes;
-        if let Some(host) = self.hosts.get_mut(&node).filter(|_| new != Usage::default()) {
+        if new != Usage::default()
+            && let Some(host) = self.hosts.get_mut(&node)
+        {
             host.used = host.used.and(new);
             let counted = self.volumes.entry(id.clone()).or_default().entry(node).or_default();
             *counted = counted.and(new);
@@ -277,7 +275,7 @@ impl Planner {
         (known.host, known.takes) = (Some(node), takes);
         host.used = host.used.and(takes);
         self.affinity_index.add(id, node, &known.requirements.labels, known.group.as_ref());
-        self.load_changed(node);
+        self.unsorted.insert(node);
     }
 
     /// The reasons why hosts are not eligible for a VM, for as many hosts as are shown to the user.
@@ -300,9 +298,8 @@ impl Planner {
             return Some(WaitingOn::Address { range });
         }
         if !victims.is_empty() {
-            return Some(WaitingOn::FreeCapacity {
-                vms: victims.iter().map(|&(vm, _)| vm.clone()).collect(),
-            });
+            let vms = victims.iter().map(|&(vm, _)| vm.clone()).collect();
+            return Some(WaitingOn::FreeCapacity { vms });
         }
         let (gate, requirements) = (Gate::of(state), &self.vms.get(id)?.requirements);
         let pinning = Pinning::of(state, id, state.vms.get(id)?);
@@ -317,9 +314,9 @@ impl Planner {
                 backup: crate::data::state::LastBackup::Unknown,
             });
         }
-        let refusal = |(&node, of): (&NodeId, &Node)| {
+        let refusal = |(&node, host): (&NodeId, &Node)| {
             let reason = self.verdict(state, gate, node, requirements, &pinning).err()?;
-            Some(HostRefusal { name: of.name.to_string(), reason })
+            Some(HostRefusal { name: host.name.to_string(), reason })
         };
         let refusals: Vec<_> = state.nodes.iter().take(REFUSALS_SHOWN).filter_map(refusal).collect();
         let others = state.nodes.len().saturating_sub(refusals.len());
@@ -335,16 +332,16 @@ impl Planner {
         requirements: &VmRequirements,
         pinning: &Pinning,
     ) -> Result<(), RefusalReason> {
-        let of = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
+        let host = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
         pinning.admits(state, node)?;
-        match host::admits(of) {
+        match host::admits(host) {
             Err(RefusalReason::Cordoned) if pinning.previous_host == Some(node) => {}
             admitted => admitted?,
         }
-        filter::meets(of, &requirements.requirement)?;
+        filter::meets(host, &requirements.requirement)?;
         self.has_devices(state, node, requirements, pinning.last_host).map_err(RefusalReason::Device)?;
         gate.check(state, node)?;
-        let facts = &of.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
+        let facts = &host.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
         let used = self.hosts.get(&node).map_or_default(|host| host.used);
         facts.capacity().fits(used, requirements.takes.and(pinning.new)).map_err(RefusalReason::FreeCapacity)
     }
@@ -371,10 +368,9 @@ impl Planner {
         Ok((rank, HostScore { points, free_mib, closure: vm.closure_at(node) }))
     }
 
-    /// Marks a host whose resource usage changed, so that it is re-sorted before the next host is chosen. Its usage can
-    /// change several times until then.
-    fn load_changed(&mut self, node: NodeId) {
-        self.unsorted.insert(node);
+    /// The free memory of a host, or 0 if it accepts no VMs.
+    fn free_mib(&self, node: NodeId) -> u64 {
+        self.hosts.get(&node).and_then(Host::room).map_or(0, |room| room.free_mib())
     }
 
     /// Updates the position of each host whose usage changed in all cached host rankings.
@@ -420,7 +416,6 @@ fn rank(
     requirement: &Requirement,
     node: NodeId,
 ) -> Option<Rank> {
-    let (host, of) = (hosts.get(&node)?, state.nodes.get(&node)?);
-    filter::meets(of, requirement).ok()?;
-    Some(Rank::new(requirement.strategy, host.room()?.free_mib(), node))
+    filter::meets(state.nodes.get(&node)?, requirement).ok()?;
+    Some(Rank::new(requirement.strategy, hosts.get(&node)?.room()?.free_mib(), node))
 }

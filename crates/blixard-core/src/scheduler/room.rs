@@ -13,11 +13,9 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Option<RolloutCommand> {
         let outgoing: Vec<&VmId> =
             record.removed.iter().filter(|id| state.is_outgoing(id) && state.is_placed(id)).collect();
         // The capacity of a VM that is already stopping may be enough.
-        if outgoing.is_empty()
-            || outgoing
-                .iter()
-                .any(|id| state.vms.get(*id).is_some_and(|vm| !vm.wanted() && !state.is_offline(vm)))
-        {
+        let is_stopping =
+            |id: &&VmId| state.vms.get(*id).is_some_and(|vm| !vm.wanted() && !state.is_offline(vm));
+        if outgoing.is_empty() || outgoing.iter().any(is_stopping) {
             return None;
         }
         let waiting = super::plan(state, now).waiting;
@@ -39,9 +37,6 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Option<RolloutCommand> {
 }
 
 fn host_of(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<NodeId> {
-    super::plan(state, now)
-        .placements
-        .iter()
-        .find(|placement| placement.vm == *id)
-        .map(|placement| placement.node)
+    let placements = super::plan(state, now).placements;
+    placements.iter().find(|placement| placement.vm == *id).map(|placement| placement.node)
 }

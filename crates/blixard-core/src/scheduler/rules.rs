@@ -31,8 +31,10 @@ impl ClusterState {
 
     pub(crate) fn check_capacity(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        let session = host.session.as_ref().filter(|_| host.roles.contains(&Role::Host));
-        let session = session.ok_or(Rejection::NotAHost { node })?;
+        let session = match &host.session {
+            Some(session) if host.roles.contains(&Role::Host) => session,
+            _ => return Err(Rejection::NotAHost { node }),
+        };
         if host.departure == Departure::Requested {
             return Err(MembershipRejection::Leaving { name: host.name.clone() }.into());
         }

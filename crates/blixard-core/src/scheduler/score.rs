@@ -66,7 +66,9 @@ pub(super) fn points(
 ) -> BTreeMap<NodeId, Points> {
     let mut points: BTreeMap<NodeId, Points> = BTreeMap::new();
     for preference in &requirements.preferences {
-        for (&node, _) in state.nodes.iter().filter(|(_, of)| preference.holds(of.label(&preference.label))) {
+        for (&node, _) in
+            state.nodes.iter().filter(|(_, host)| preference.holds(host.label(&preference.label)))
+        {
             points.entry(node).or_default().preference += PREFERENCE;
         }
     }
@@ -81,8 +83,8 @@ pub(super) fn points(
     for peers in &requirements.anti_affinity {
         affinity_index.each(peers, |node, count| {
             let away = i32::try_from(count).unwrap_or(i32::MAX).saturating_mul(ANTI_AFFINITY);
-            let of = points.entry(node).or_default();
-            of.anti_affinity = of.anti_affinity.saturating_add(away);
+            let score = points.entry(node).or_default();
+            score.anti_affinity = score.anti_affinity.saturating_add(away);
         });
     }
     let group = vm.rollout.group.as_ref().or(vm.rollout.beside.as_ref());
@@ -90,14 +92,16 @@ pub(super) fn points(
         points.entry(node).or_default().replicas += REPLICA;
     }
     // A second instance does not avoid the replica that it replaces.
-    if let Some(node) = vm.last_host.filter(|_| vm.rollout.beside.is_some()) {
+    if vm.rollout.beside.is_some()
+        && let Some(node) = vm.last_host
+    {
         points.entry(node).or_default().replicas -= REPLICA;
     }
     for &node in &vm.failed_on {
         points.entry(node).or_default().history = FAILED_BEFORE;
     }
-    if let Some((node, of)) = history(vm) {
-        points.entry(node).or_default().history = of;
+    if let Some((node, score)) = history(vm) {
+        points.entry(node).or_default().history = score;
     }
     points
 }

@@ -107,7 +107,7 @@ fn of_attempt(name: &GitopsName, attempt: &Attempt, awaits_promotion: impl FnOnc
                 }
             };
             if !verb.is_empty() {
-                let cause = failure.as_ref().filter(|_| outcome != GitopsStatus::Aborted);
+                let cause = if outcome == GitopsStatus::Aborted { None } else { failure.as_ref() };
                 let cause = cause.map_or_default(|failure| format!(": {failure}"));
                 condition.error = format!("commit {commit} {verb}{cause}");
                 condition.hint = format!(

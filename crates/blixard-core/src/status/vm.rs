@@ -145,7 +145,7 @@ fn replacement_status(vm: &Vm) -> (VmStatus, String) {
 /// Returns the status of a new VM that its deployment has not started.
 fn held_status(state: &ClusterState, id: &VmId, now: Option<UnixMillis>) -> (VmStatus, String) {
     let is_waiting = state.open_step(id).is_some_and(|step| !step.is_finished() && !step.reverts);
-    if let Some(reason) = state.blocked_reason(id, now.unwrap_or_default()).filter(|_| !is_waiting) {
+    if !is_waiting && let Some(reason) = state.blocked_reason(id, now.unwrap_or_default()) {
         return (VmStatus::Stopped, reason.to_string());
     }
     match state.latest_step(id) {

@@ -214,7 +214,7 @@ impl Transfer {
     pub fn all_peers_failed(&self) -> Option<Vec<(PeerIndex, PeerFault)>> {
         let faults = self.peers.iter().enumerate();
         let faults = faults.map(|(index, peer)| Some((PeerIndex(index), peer.dropped.clone()?)));
-        faults.collect::<Option<Vec<_>>>().filter(|_| !self.is_done())
+        if self.is_done() { None } else { faults.collect() }
     }
 }
 

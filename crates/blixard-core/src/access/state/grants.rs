@@ -89,7 +89,7 @@ impl ClusterState {
             users.find(|(name, user)| user.logins_of(name).any(|known| known == login)).map(|(name, _)| *name)
         };
         let on_node = owner(&format!("{login}@{}", self.nodes.get(&node)?.name));
-        on_node.or_else(|| owner(login).filter(|_| on_server))
+        on_node.or_else(|| if on_server { owner(login) } else { None })
     }
 
     /// The rate limit of a user. `None` stands for a caller that is not a named user.

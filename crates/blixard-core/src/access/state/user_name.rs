@@ -34,8 +34,12 @@ impl FromStr for UserName {
     fn from_str(text: &str) -> Result<Self, UserNameError> {
         let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-');
         let mut bytes = [0; MAX_BYTES];
-        let start = bytes.get_mut(..text.len()).filter(|_| !text.is_empty() && text.bytes().all(allowed));
-        start.ok_or_else(|| UserNameError(text.to_owned()))?.copy_from_slice(text.as_bytes());
+        match bytes.get_mut(..text.len()) {
+            Some(start) if !text.is_empty() && text.bytes().all(allowed) => {
+                start.copy_from_slice(text.as_bytes())
+            }
+            _ => return Err(UserNameError(text.to_owned())),
+        }
         Ok(Self(bytes))
     }
 }

@@ -5,7 +5,7 @@ use blixard_model::{DaemonId, NodeId, Revision};
 use crate::apply::ApplyContext;
 use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, EventKind, Fence, LeaseExtension, Pause, Presence, Role};
+use crate::model::{ClusterState, EventKind, Fence, LeaseExtension, Node, Pause, Presence, Role};
 
 impl ClusterState {
     pub(crate) fn pause_failover(
@@ -14,10 +14,9 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         server.map(|node| self.known_node(node).map(drop)).transpose()?;
-        let has_deadline = |host: &NodeId| {
-            let host = self.nodes.get(host).filter(|_| self.fencing.since.is_some());
-            host.is_some_and(|host| host.presence == Presence::Present && host.session.is_some())
-        };
+        let is_connected = |host: &Node| host.presence == Presence::Present && host.session.is_some();
+        let has_deadline =
+            |host: &NodeId| self.fencing.since.is_some() && self.nodes.get(host).is_some_and(is_connected);
         let unconfirmed = self.hosts().filter(has_deadline).collect();
         let begun =
             Pause { since: context.revision, by_operator: false, for_servers: [].into(), unconfirmed };
@@ -81,10 +80,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let requested = self.restart_lease_ms(node);
-        let host = self.known_node(node)?;
-        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
-            return Err(Rejection::StaleSession { node });
-        }
+        let host = self.node_with_session(node, daemon)?;
         if host.presence != Presence::Present {
             return Err(Rejection::HostLost { node });
         }

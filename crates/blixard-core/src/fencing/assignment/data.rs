@@ -93,6 +93,12 @@ pub struct WorkKey {
     pub started: UnixMillis,
 }
 
+impl WorkKey {
+    fn of(operation: &Operation) -> Self {
+        Self { operation: operation.id, started: operation.started }
+    }
+}
+
 impl fmt::Display for WorkKey {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}.{}", self.operation, self.started.0)
@@ -223,9 +229,12 @@ impl DataOrders {
             state.data.snapshots_of(id).filter(|(_, snapshot)| snapshot.deleting && snapshot.node == host);
         self.deleted_snapshots.extend(deleted.map(|(name, snapshot)| (id.clone(), snapshot.key(name))));
         for (name, image) in state.images_of(id).filter(|(_, image)| image.node == host) {
-            let deleted = image.rbd.clone().filter(|_| image.disposition == VolumeDisposition::Delete);
-            let volume = || (VolumeId { vm: id.clone(), name: name.clone() }, image.instance);
-            self.deleted_rbd.extend(deleted.map(|rbd| (rbd, volume())));
+            if image.disposition == VolumeDisposition::Delete
+                && let Some(rbd) = image.rbd.clone()
+            {
+                self.deleted_rbd
+                    .insert(rbd, (VolumeId { vm: id.clone(), name: name.clone() }, image.instance));
+            }
         }
         let has_backups =
             state.data.protected.get(id).is_some_and(|protected| protected.settings.backup.is_some());
@@ -251,26 +260,24 @@ impl DataOrders {
             self.operations
                 .extend(move_order(state, operation, moved, host).map(|order| (id.clone(), order)));
         } else if let Some(operation) = state.data.operations.get(id).filter(|open| open.node == Some(host)) {
-            let key = WorkKey { operation: operation.id, started: operation.started };
-            let (phase, volumes) = (operation.phase, operation.volumes.clone());
-            let records = state.volumes_of(id).filter(|_| operation.clone_vm().is_none());
-            let rbd =
-                records.filter_map(|(name, volume)| Some((name.clone(), volume.rbd.clone()?))).collect();
-            self.operations.insert(
-                id.clone(),
-                OperationOrder {
-                    key,
-                    phase,
-                    volumes,
-                    rbd,
-                    step: step(state, operation),
-                    stored_as: operation.stored_as.clone(),
-                    identities: arriving(state, operation, host),
-                    replaces: replaced(state, operation),
-                    defers_copy: state.defers_copy(operation),
-                },
-            );
+            self.operations.insert(id.clone(), order(state, id, operation, host));
         }
+    }
+}
+
+/// The order for any operation but a move.
+fn order(state: &ClusterState, id: &VmId, operation: &Operation, host: NodeId) -> OperationOrder {
+    let rbd = state.volumes_of(id).filter_map(|(name, volume)| Some((name.clone(), volume.rbd.clone()?)));
+    OperationOrder {
+        key: WorkKey::of(operation),
+        phase: operation.phase,
+        volumes: operation.volumes.clone(),
+        rbd: if operation.clone_vm().is_none() { rbd.collect() } else { BTreeMap::new() },
+        step: step(state, operation),
+        stored_as: operation.stored_as.clone(),
+        identities: arriving(state, operation, host),
+        replaces: replaced(state, operation),
+        defers_copy: state.defers_copy(operation),
     }
 }
 
@@ -308,9 +315,11 @@ fn move_order(
 ) -> Option<OperationOrder> {
     let spec = state.vms.get(&operation.vm).and_then(|vm| state.target_spec(vm));
     let epoch = if let CopySource::Running { epoch } = operation.source { Some(epoch) } else { None };
-    let running = spec.filter(|_| epoch.is_some());
+    let running = epoch.and(spec);
     let mut volumes = operation.volumes.clone();
-    if let Some((spec, instance)) = running.zip(epoch).filter(|_| moved.method == MoveMethod::Live) {
+    if moved.method == MoveMethod::Live
+        && let Some((spec, instance)) = running.zip(epoch)
+    {
         volumes.extend(spec.volumes_of(VolumeKind::Ephemeral).map(|(name, volume)| {
             (name, Image { image: volume.image(), size_mib: volume.counted_mib(), instance })
         }));
@@ -339,7 +348,7 @@ fn move_order(
         }
     }
     Some(OperationOrder {
-        key: WorkKey { operation: operation.id, started: operation.started },
+        key: WorkKey::of(operation),
         phase,
         volumes,
         rbd: BTreeMap::new(),
@@ -406,11 +415,7 @@ fn images_of(state: &ClusterState, export: &Operation) -> Option<Export> {
         CopySource::Snapshot { name } => Some(state.data.snapshot(&export.vm, name)?.key(name)),
         _ => None,
     };
-    Some(Export {
-        vm: export.vm.clone(),
-        key: WorkKey { operation: export.id, started: export.started },
-        snapshot,
-    })
+    Some(Export { vm: export.vm.clone(), key: WorkKey::of(export), snapshot })
 }
 
 fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
@@ -426,21 +431,18 @@ fn upload(state: &ClusterState, operation: &Operation) -> Option<Upload> {
         series: state.backup_series(id),
         is_pinned: *is_pinned,
         is_extra,
-        reports_medium: state.has(crate::model::Feature::LocalBackups),
+        reports_medium: state.has(Feature::LocalBackups),
         recovery: Some(state.incarnation().0).filter(|number| *number > 1),
         has_backups: settings.is_some() && state.backup_age_ms(id, operation.started).is_some(),
     };
+    let policy = state.data.policy.repository(id.tenant(), repository);
     Some(Upload {
         history,
         cluster: state.identity?.cluster,
         taken: operation.copied.unwrap_or(operation.started),
         // Retention runs for the whole repository.
-        keep: blixard_model::settings::Keep::default(),
+        keep: Keep::default(),
         initializes: *initializes,
-        limit_kib: state
-            .data
-            .policy
-            .repository(id.tenant(), repository)
-            .and_then(|repository| repository.upload_kib_per_second),
+        limit_kib: policy.and_then(|policy| policy.upload_kib_per_second),
     })
 }

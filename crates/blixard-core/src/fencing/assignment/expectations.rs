@@ -46,7 +46,9 @@ impl Expectations {
         let target = vm.target_generation()?;
         let continued = state.continued_generation(vm).and_then(|number| vm.generations.get(&number));
         let mut required = target.answered.clone();
-        if let Some(previous) = previous(state, id, vm).filter(|_| !was_healthy(target)) {
+        if !was_healthy(target)
+            && let Some(previous) = previous(state, id, vm)
+        {
             // An update in place can move a published port, but it cannot be the cause if a service has stopped.
             let successors = successors(state, previous, spec);
             required
@@ -54,13 +56,8 @@ impl Expectations {
         }
         let is_proven = continued.is_some_and(was_healthy) || was_healthy(target) && !is_watched(state, id);
         let check_options = state.settings_of(target).check_options.clone();
-        Some(Self {
-            required: &required & &ports,
-            ports,
-            is_proven,
-            check_options,
-            reports_redirects: has_http_check,
-        })
+        let required = &required & &ports;
+        Some(Self { ports, required, is_proven, check_options, reports_redirects: has_http_check })
     }
 }
 

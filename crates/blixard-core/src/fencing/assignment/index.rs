@@ -47,20 +47,16 @@ impl Index {
     /// Updates the index of hosts and their VMs from the cluster events since the last call.
     pub fn follow(&mut self, state: &ClusterState) -> AffectedHosts {
         let revision = state.applied.revision();
-        let events = state.events_after(self.seen).ok().filter(|_| revision >= self.seen);
-        let Some(events) = events else {
-            self.rebuild(state);
-            return AffectedHosts::All;
+        let events = match state.events_after(self.seen) {
+            Ok(events) if revision >= self.seen => events,
+            _ => return self.rebuild(state),
         };
         let mut touched = BTreeSet::new();
         for event in events {
             match event.kind.subject() {
                 Subject::Vm(id) => self.reindex(state, id, &mut touched),
                 Subject::Node(node) => drop(touched.insert(node)),
-                Subject::Everything => {
-                    self.rebuild(state);
-                    return AffectedHosts::All;
-                }
+                Subject::Everything => return self.rebuild(state),
                 Subject::Nothing => {}
             }
         }
@@ -78,11 +74,12 @@ impl Index {
         self.closures.get(&closure.closure_digest).into_iter().flatten()
     }
 
-    fn rebuild(&mut self, state: &ClusterState) {
+    fn rebuild(&mut self, state: &ClusterState) -> AffectedHosts {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
         for id in state.vms.keys().chain(state.disk_owners()) {
             self.reindex(state, id, &mut BTreeSet::new());
         }
+        AffectedHosts::All
     }
 
     /// Updates a VM's entries in the index, and adds its previous and current hosts to `touched`.
@@ -115,20 +112,20 @@ impl Known {
 
 /// Updates an index, so that a VM is listed under the keys in `now` and no longer under those in `before`.
 fn exchange<K: Ord + Copy>(
-    of: &mut BTreeMap<K, BTreeSet<VmId>>,
+    index: &mut BTreeMap<K, BTreeSet<VmId>>,
     id: &VmId,
     before: &BTreeSet<K>,
     now: &BTreeSet<K>,
 ) {
     for key in before.difference(now) {
-        if let Some(vms) = of.get_mut(key) {
+        if let Some(vms) = index.get_mut(key) {
             vms.remove(id);
             if vms.is_empty() {
-                of.remove(key);
+                index.remove(key);
             }
         }
     }
     for &key in now.difference(before) {
-        of.entry(key).or_default().insert(id.clone());
+        index.entry(key).or_default().insert(id.clone());
     }
 }

@@ -43,14 +43,20 @@ impl Index {
     pub(super) fn copy(&self, state: &ClusterState, vm: &Vm, host: NodeId) -> Option<StandbyCopy> {
         let standby = vm.standbys.iter().find(|standby| standby.node == host)?;
         let is_next = vm.standbys.next.as_ref().is_some_and(|next| next.node == host);
-        let lacks = is_next && vm.deletion == Deletion::Keep && !standby.has.contains(&vm.target);
-        let target = vm.target_generation().filter(|_| lacks);
-        let wanted = target.map(|generation| {
-            let (closure, sources) =
-                (generation.closure.clone(), self.sources(state, &generation.closure, host));
-            Box::new(WantedClosure { generation: vm.target, closure, sources })
-        });
-        let retained = vm.generations.keys().copied().collect();
-        Some(StandbyCopy { epoch: standby.epoch, retained, lacks: wanted })
+        let is_lacking = is_next && vm.deletion == Deletion::Keep && !standby.has.contains(&vm.target);
+        let lacks = if is_lacking { self.wanted_closure(state, vm, host) } else { None };
+        Some(StandbyCopy { epoch: standby.epoch, retained: vm.generations.keys().copied().collect(), lacks })
+    }
+
+    /// The closure of a VM's target generation, and where `host` can fetch it.
+    pub(super) fn wanted_closure(
+        &self,
+        state: &ClusterState,
+        vm: &Vm,
+        host: NodeId,
+    ) -> Option<Box<WantedClosure>> {
+        let closure = vm.target_generation()?.closure.clone();
+        let sources = self.sources(state, &closure, host);
+        Some(Box::new(WantedClosure { generation: vm.target, closure, sources }))
     }
 }

@@ -190,20 +190,12 @@ impl LeaseTimings {
 
     /// Checks safety (no VM runs twice) and liveness (no healthy host loses its lease).
     /// Returns the first rule that the timings break.
-    pub const fn check(&self) -> Result<(), TimingsError> {
+    pub fn check(&self) -> Result<(), TimingsError> {
         let Self { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } = *self;
-        if let Err(error) = in_range("the pause between heartbeats", heartbeat_ms, 1) {
-            return Err(error);
-        }
-        if let Err(error) = in_range("the lease", lease_ms, 1) {
-            return Err(error);
-        }
-        if let Err(error) = in_range("the grace", grace_ms, LEAST_GRACE_MS) {
-            return Err(error);
-        }
-        if let Err(error) = in_range("the tick", tick_ms, 1) {
-            return Err(error);
-        }
+        in_range("the pause between heartbeats", heartbeat_ms, 1)?;
+        in_range("the lease", lease_ms, 1)?;
+        in_range("the grace", grace_ms, LEAST_GRACE_MS)?;
+        in_range("the tick", tick_ms, 1)?;
         let (lasts_ms, least_ms) = (self.lasts_ms(), self.min_heartbeat_timeout_ms());
         if heartbeat_timeout_ms < least_ms {
             return Err(TimingsError::Unsafe {
@@ -231,7 +223,7 @@ pub fn timeout_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
     heartbeat_ms.saturating_mul(2).saturating_add(ANSWER_MS).min(left.max(heartbeat_ms))
 }
 
-const fn in_range(name: &'static str, ms: u64, least_ms: u64) -> Result<(), TimingsError> {
+fn in_range(name: &'static str, ms: u64, least_ms: u64) -> Result<(), TimingsError> {
     if ms < least_ms || ms > LONGEST_MS {
         return Err(TimingsError::OutOfRange { name, ms, least_ms });
     }
@@ -278,11 +270,8 @@ mod tests {
         let timings = LeaseTimings::default();
         let exactly = LeaseTimings { heartbeat_timeout_ms: timings.min_heartbeat_timeout_ms(), ..timings };
         assert_eq!(exactly.check(), Ok(()));
-        assert!(
-            LeaseTimings { heartbeat_timeout_ms: exactly.heartbeat_timeout_ms - 1, ..timings }
-                .check()
-                .is_err()
-        );
+        let too_short = LeaseTimings { heartbeat_timeout_ms: exactly.heartbeat_timeout_ms - 1, ..timings };
+        assert!(too_short.check().is_err());
         assert_eq!(LeaseTimings { grace_ms: 200, ..timings }.check(), Ok(()));
         assert!(LeaseTimings { grace_ms: 199, ..timings }.check().is_err());
         let exactly = LeaseTimings { lease_ms: timings.least_lease_ms(), ..timings };

@@ -96,7 +96,7 @@ impl Ports {
         state.has_answered |= error.is_none();
         state.misses = if error.is_some() { state.misses.saturating_add(1) } else { 0 };
         // The kernel's error can alternate, and each change of the cause is an entry of the Raft log.
-        if let Some(cause) = explanation.or(error.filter(|_| state.misses == 1)) {
+        if let Some(cause) = explanation.or(if state.misses == 1 { error } else { None }) {
             state.cause = cause;
         }
     }

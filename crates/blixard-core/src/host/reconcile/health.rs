@@ -4,7 +4,7 @@ use blixard_model::definition::VmKind;
 use blixard_model::{Epoch, FailureReason};
 
 use super::lifecycle::stop;
-use super::{ActiveSpell, Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
+use super::{Checks, Ended, Exit, Started, Step, StopCause, VmMemory};
 use crate::fencing::assignment::RunIntent;
 use crate::host::assessment::uses_default_check;
 use crate::model::{HealthStatus, VmReport};
@@ -44,8 +44,10 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
         let reason = reported_reason(run, unit, memory).unwrap_or(reason);
         Health::Known(HealthStatus::unhealthy(reason), again)
     };
-    let same = |spell: &ActiveSpell| spell.main_pid == unit.main_pid && spell.restarts == unit.restarts;
-    let spell = memory.active.filter(same).filter(|_| unit.state == UnitState::Active);
+    let is_active = unit.state == UnitState::Active;
+    let spell = memory
+        .active
+        .filter(|spell| is_active && spell.main_pid == unit.main_pid && spell.restarts == unit.restarts);
     let Some(spell) = spell else {
         // The guest's console shows nothing of this, and systemd forgets it at the restart.
         if let Some(exit @ ProcessExit::OutOfMemory) = unit.last_exit {

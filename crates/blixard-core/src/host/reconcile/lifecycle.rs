@@ -111,8 +111,8 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     match health {
         Health::Known(health, again) => {
             // A deployment ends with the report of health, and must know the guest's problems by then.
-            if let Some(report) =
-                memory.diagnosis_report(epoch, run).filter(|_| health != HealthStatus::Pending)
+            if health != HealthStatus::Pending
+                && let Some(report) = memory.diagnosis_report(epoch, run)
             {
                 return Step::Do(Action::Report { epoch, report });
             }

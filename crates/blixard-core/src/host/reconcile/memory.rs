@@ -64,13 +64,9 @@ pub struct VmMemory {
 impl VmMemory {
     /// The health that the cluster has recorded for an adopted hypervisor. It holds until this daemon's checks disagree.
     pub fn inherited_health(&self) -> Option<&HealthStatus> {
-        let started = self.running.filter(|_| self.is_adopted)?;
-        match self.recorded.as_ref()? {
-            (epoch, VmReport::Running { generation, health }) => {
-                ((*epoch, *generation) == (started.epoch, started.generation)).then_some(health)
-            }
-            _ => None,
-        }
+        let started = self.running?;
+        let (epoch, VmReport::Running { generation, health }) = self.recorded.as_ref()? else { return None };
+        (self.is_adopted && *epoch == started.epoch && *generation == started.generation).then_some(health)
     }
 
     /// Whether the hypervisor is adopted, and the leader has sent no health for it.

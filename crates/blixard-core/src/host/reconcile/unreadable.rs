@@ -20,7 +20,8 @@ pub(super) fn leaves_alone(assignment: Option<&Assignment>, epoch: Epoch) -> boo
 
 pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>, memory: &VmMemory) -> Step {
     let Some(unit) = unit else { return absent(epoch, what, memory) };
-    match unit.generation.filter(|_| unit.epoch == Some(epoch)) {
+    let generation = if unit.epoch == Some(epoch) { unit.generation } else { None };
+    match generation {
         Some(_) if unit.is_up() => what.generation.map_or(Step::Wait(None), |generation| {
             let last_error = Some(what.reason.clone());
             report(memory, epoch, VmReport::Preparing { generation, last_error }, None)

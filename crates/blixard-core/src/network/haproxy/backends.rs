@@ -192,9 +192,10 @@ impl<'a> Backends<'a> {
             text += "  timeout connect 5s\n";
         }
         for (id, vm) in target.workloads.iter().filter_map(|workload| self.replicas.get(workload)).flatten() {
-            let Some(port) = vm.served.get(target.port).filter(|_| vm.admits(id, target.user)) else {
+            let Some(port) = vm.served.get(target.port) else { continue };
+            if !vm.admits(id, target.user) {
                 continue;
-            };
+            }
             let options = options(vm.details.speaks.get(target.port).copied().unwrap_or(target.speaks));
             let state = if vm.healthy { "" } else { " disabled" };
             text += &format!("  server {} {}:{port}{options}{state}\n", id.name(), vm.address);

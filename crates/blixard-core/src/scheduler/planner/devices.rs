@@ -50,20 +50,17 @@ pub(super) fn are_free(
 ) -> Result<(), NoDevice> {
     // A VM keeps its claims between two attempts, so that its rollback finds them free.
     let returns = |vm: &Vm| vm.wanted() && vm.last_host == Some(node) && last_host != Some(node);
-    let fits = |known: &Known| {
-        state
-            .nodes
-            .get(&node)
-            .is_some_and(|host| filter::meets(host, &known.requirements.requirement).is_ok())
-    };
-    let holds = |id: &&VmId| {
+    let host = state.nodes.get(&node);
+    let fits =
+        |known: &Known| host.is_some_and(|host| filter::meets(host, &known.requirements.requirement).is_ok());
+    let is_holder = |id: &&VmId| {
         vms.get(*id).is_some_and(|known| match known.host {
             Some(host) => host == node,
             None => state.vms.get(*id).is_some_and(returns) && fits(known),
         })
     };
     for claim in &requirements.claims {
-        if let Some(holder) = claims.0.get(claim).into_iter().flatten().find(holds) {
+        if let Some(holder) = claims.0.get(claim).into_iter().flatten().find(is_holder) {
             return Err(NoDevice::claimed(claim, holder));
         }
     }

@@ -159,7 +159,7 @@ impl Planner {
         let is_new = |node: &NodeId| !holders.contains(node) && vm.run.host() != Some(*node);
         let hosts = self.hosts.keys().copied().filter(|node| pin.is_none_or(|pin| pin == *node));
         hosts.filter(|node| is_new(node) && spare::can_keep(state, *node)).max_by_key(|node| {
-            let free = self.hosts.get(node).and_then(super::Host::room).map_or(0, |room| room.free_mib());
+            let free = self.free_mib(*node);
             (self.could_host(state, *node, requirements), vm.last_host == Some(*node), free, Reverse(*node))
         })
     }
@@ -188,7 +188,10 @@ impl Planner {
         let room = self.hosts.get(&node).and_then(super::Host::room);
         let fits = room.is_some_and(|room| room.has(requirements.takes))
             && self.has_devices(state, node, requirements, Some(node)).is_ok();
-        fits && state.nodes.get(&node).is_some_and(|of| filter::meets(of, &requirements.requirement).is_ok())
+        fits && state
+            .nodes
+            .get(&node)
+            .is_some_and(|host| filter::meets(host, &requirements.requirement).is_ok())
     }
 
     fn likely(
@@ -205,7 +208,7 @@ impl Planner {
         let near = later.map(|(&node, _)| node).filter(good).take(CANDIDATES);
         let beside = points.keys().copied().filter(good);
         near.chain(beside).max_by_key(|node| {
-            let free = self.hosts.get(node).and_then(super::Host::room).map_or(0, |room| room.free_mib());
+            let free = self.free_mib(*node);
             let points = points.get(node).map_or(0, |points| points.total());
             (points, i128::from(free) - reserved.at(from, *node), Reverse(*node))
         })

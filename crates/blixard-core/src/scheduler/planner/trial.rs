@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_model::definition::Strategy;
 use blixard_model::{NodeId, VmId};
 
-use super::{Host, Planner};
+use super::Planner;
 use crate::model::{ClusterState, Usage};
 use crate::scheduler::affinity::AffinityIndex;
 use crate::scheduler::choose::Rank;
@@ -81,13 +81,13 @@ impl Planner {
         id: &VmId,
         node: NodeId,
     ) -> Result<Rank, RefusalReason> {
-        let of = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
-        let free_mib = self.hosts.get(&node).and_then(Host::room).map_or(0, |room| room.free_mib());
+        let host = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
+        let free_mib = self.free_mib(node);
         let Some((vm, known)) = state.vms.get(id).zip(self.vms.get(id)) else {
             return Ok(Rank::new(Strategy::Spread, free_mib, node));
         };
         let requirements = &known.requirements;
-        filter::meets(of, &requirements.requirement)?;
+        filter::meets(host, &requirements.requirement)?;
         let points =
             score::points(state, &self.affinity_index, requirements, vm).remove(&node).unwrap_or_default();
         Ok(Rank::new(requirements.requirement.strategy, free_mib, node).with(points.total()))

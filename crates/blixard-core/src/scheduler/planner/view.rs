@@ -21,7 +21,7 @@ impl Planner {
         if revision == self.seen {
             return;
         }
-        let Ok(events) = state.events_after(self.seen).map_err(drop) else { return self.rebuild(state) };
+        let Ok(events) = state.events_after(self.seen) else { return self.rebuild(state) };
         if revision < self.seen {
             return self.rebuild(state);
         }
@@ -60,7 +60,7 @@ impl Planner {
             self.orders.update(|_, order| order.set(id, None));
             return;
         };
-        let session = node.session.as_ref().filter(|_| host::admits(node).is_ok());
+        let session = if host::admits(node).is_ok() { node.session.as_ref() } else { None };
         let host = self.hosts.entry(id).or_default();
         host.capacity = session.map(|session| session.facts.capacity());
         let hosts = &self.hosts;
@@ -82,13 +82,13 @@ impl Planner {
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.without(was);
             }
-            self.load_changed(node);
+            self.unsorted.insert(node);
         }
         for (&node, &is) in &taken {
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.and(is);
             }
-            self.load_changed(node);
+            self.unsorted.insert(node);
         }
         if !taken.is_empty() {
             self.volumes.insert(id.clone(), taken);
@@ -117,7 +117,7 @@ impl Planner {
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.and(takes);
             }
-            self.load_changed(node);
+            self.unsorted.insert(node);
         }
         let group = vm.rollout.group.clone();
         let mut claims = state.host_claims_of(vm);

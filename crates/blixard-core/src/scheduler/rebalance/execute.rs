@@ -85,9 +85,11 @@ fn is_moving(state: &ClusterState, id: &VmId) -> bool {
 }
 
 /// Whether the VM still runs at the epoch for which its move was planned.
-fn is_due(state: &ClusterState, id: &VmId, of: Epoch) -> bool {
+fn is_due(state: &ClusterState, id: &VmId, planned: Epoch) -> bool {
     state.vms.get(id).is_some_and(|vm| match &vm.run {
-        Run::Placed { epoch, phase: Phase::Running { .. }, .. } => *epoch == of && vm.should_keep_placement(),
+        Run::Placed { epoch, phase: Phase::Running { .. }, .. } => {
+            *epoch == planned && vm.should_keep_placement()
+        }
         Run::Placed { .. } | Run::Unplaced { .. } => false,
     })
 }

@@ -95,7 +95,7 @@ pub fn plan(state: &ClusterState) -> RebalancePlan {
     rebalancer.seek_affinities();
     rebalancer.balance_memory();
     let after = rebalancer.planner.shares();
-    let share = |of: &BTreeMap<NodeId, Share>, node| of.get(&node).copied().unwrap_or_default();
+    let share = |shares: &BTreeMap<NodeId, Share>, node| shares.get(&node).copied().unwrap_or_default();
     let hosts = before.keys().map(|&node| (node, (share(&before, node), share(&after, node)))).collect();
     RebalancePlan { moves: rebalancer.moves, hosts }
 }
@@ -219,8 +219,8 @@ impl<'a> Rebalancer<'a> {
         self.planner.aside(id, |planner| {
             let (to, _) = planner.choose(self.state, self.gate, id, &vm)?;
             let points = score::points(self.state, planner.affinity_index(), &requirements, &vm);
-            let of = |node| points.get(&node).map_or(0, |points| points.by_spec());
-            (to != from).then(|| Candidate { to, here: of(from), there: of(to) })
+            let score_on = |node| points.get(&node).map_or(0, |points| points.by_spec());
+            (to != from).then(|| Candidate { to, here: score_on(from), there: score_on(to) })
         })
     }
 
