@@ -25,7 +25,6 @@ pub(crate) mod service;
 mod size;
 pub(crate) mod stale;
 pub(crate) mod status;
-mod switch;
 mod to_status;
 mod trace;
 

@@ -3,7 +3,6 @@
 //! Creates the CA once, renews the node certificate, and notifies the listener of changes. File I/O is blocking,
 //! because the files are a few kilobytes and rarely written.
 
-mod api_tls;
 mod cluster_key;
 pub(crate) mod issue;
 mod reencrypt;

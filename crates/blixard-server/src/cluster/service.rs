@@ -3,7 +3,6 @@
 pub(crate) mod change;
 mod eligibility;
 pub(crate) mod join;
-mod last_seen;
 pub(crate) mod peer;
 mod rotation;
 mod status;

@@ -2,14 +2,12 @@
 
 mod backup;
 mod backup_secrets;
-mod copy;
 mod export;
 mod files;
 mod moves;
 pub(crate) mod obstacles;
 mod peer;
 mod repository;
-mod retry;
 mod snapshot;
 mod volume;
 
@@ -26,13 +24,13 @@ use blixard_core::model::ClusterState;
 use blixard_core::model::command::{Command, CopyRequest, DataCommand, OperationRequest, Outcome};
 use blixard_core::model::rejection::{DataRejection, Rejection};
 use blixard_model::{OperationId, VmId};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::hosts::ConsoleAccess;
 use crate::roots::BuildsInFlight;
 use crate::service::{Reply, parse_optional};
 use crate::status::refused;
-use crate::{Caller, Server};
+use crate::{Caller, Server, capacity};
 
 /// How often a stream reports an operation's progress, in milliseconds.
 const PROGRESS_INTERVAL_MS: u64 = 500;
@@ -166,6 +164,40 @@ impl DataApi {
         // `apply` decides, so that a repeated request gets the operation that it has begun.
         let operation = Some(self.server.begin(caller, id, vm, request).await?);
         Ok(Response::new(v1::Restore { operation, ..planned.unwrap_or_default() }))
+    }
+
+    /// Measures the disks again for an operation that lacks space. If the host cannot be asked, the refusal stands.
+    async fn refresh_capacity(&self, vm: &VmId, request: &OperationRequest) {
+        let nodes = self.server.state.read(|state| match (state.plan_operation(vm, request), request) {
+            (Err(Rejection::Data(DataRejection::NoSpace { node, .. })), _) => {
+                state.node_by_name(&node).map(|(id, _)| id).into_iter().collect()
+            }
+            // Its copy of the VM needs a host too.
+            (Err(_), OperationRequest::Verify(_)) => capacity::hosts_without_room(state, u64::MAX),
+            _ => Vec::new(),
+        });
+        capacity::measure(&self.server, self.hosts.as_ref(), nodes).await;
+    }
+
+    /// A refusal does not say which hosts lack space, so all are measured. Previews, which the dashboard repeats, are not.
+    async fn move_vm(
+        &self,
+        caller: &Caller,
+        request: v1::MoveVmRequest,
+    ) -> Result<v1::MoveVmResponse, Status> {
+        let attempt = || self.server.move_vm(caller, request.clone(), OperationRequest::Move);
+        let result = attempt().await;
+        let is_refused =
+            |status: &Status| matches!(status.code(), Code::FailedPrecondition | Code::ResourceExhausted);
+        if request.dry_run || !result.as_ref().is_err_and(is_refused) {
+            return result;
+        }
+        let nodes = self.server.state.read(|state| capacity::hosts_without_room(state, u64::MAX));
+        if capacity::measure(&self.server, self.hosts.as_ref(), nodes).await {
+            attempt().await
+        } else {
+            result
+        }
     }
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 
+use blixard_core::deploy::switch_gaps::{self, RunnerSwitch};
 use blixard_core::deploy::validate::ValidatedVm;
-use blixard_core::model::command::VmDefinition;
+use blixard_core::model::command::{Note, VmDefinition};
 use blixard_core::store::gc_roots::build_root;
 use blixard_model::{DeploymentId, StorePath};
 use futures_util::FutureExt as _;
@@ -107,5 +108,19 @@ impl Resolved {
         let missing: BTreeSet<StorePath> =
             self.builder.store.missing(paths).await.into_iter().flatten().collect();
         vms.iter().any(|vm| missing.contains(&vm.out) && missing.contains(&vm.drv))
+    }
+
+    /// Warns of the changes that a switch of a running guest may not apply.
+    pub(crate) async fn switch_warnings(&self, built: &Built) -> Vec<Note> {
+        let switches =
+            self.server.state.read(|state| switch_gaps::switches(state, &built.vms, &built.flake.rollout));
+        let mut warnings = Vec::new();
+        for RunnerSwitch { workload, from, to } in switches {
+            // The guest module puts the listing into the runner itself. A runner of another kind has none.
+            let Some(new) = self.builder.store.guest_contents(to.clone(), vec![to]).await else { continue };
+            let old = self.builder.store.guest_contents(from.clone(), vec![from]).await;
+            warnings.extend(switch_gaps::warnings(&workload, old.as_ref(), &new));
+        }
+        warnings
     }
 }

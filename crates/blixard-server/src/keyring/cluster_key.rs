@@ -13,7 +13,7 @@ use blixard_api::v1::{GetClusterKeyRequest, PutClusterKeyRequest};
 use blixard_core::model::KeyPurpose;
 use blixard_core::model::command::{Command, SecretCommand};
 use blixard_model::{NodeId, Sha256Hash, chain};
-use blixard_pki::ClusterKey;
+use blixard_pki::{ApiTls, ClusterKey};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -53,6 +53,18 @@ impl Server {
         }
         self.linearize().await?;
         fetch(self, fingerprint).await
+    }
+
+    /// The TLS server of the API listener, which is the same on every server, and the fingerprint of the key that it
+    /// is derived from. Creates the cluster key if necessary.
+    pub async fn api_tls(&self) -> Result<(ApiTls, Sha256Hash), Status> {
+        let key = self.key_for(KeyPurpose::Api).await?;
+        Ok((ApiTls::new(key.derive("api-tls")).map_err(internal)?, key.fingerprint()))
+    }
+
+    /// Returns once a rotation has replaced this key of the API.
+    pub async fn api_key_replaced(&self, fingerprint: Sha256Hash) {
+        self.state.until(|state| state.secrets.key_for(KeyPurpose::Api) != Some(fingerprint)).await;
     }
 
     /// The key with this fingerprint, if this server has an intact copy.

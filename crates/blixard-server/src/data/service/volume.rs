@@ -1,4 +1,4 @@
-//! `VolumeService`: list, delete, forget, choose, export.
+//! `VolumeService`: list, delete, forget, choose, copy, export.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,9 @@ use blixard_convert::{encode_json, vm_id, volume_id, volume_view};
 use blixard_core::access::state::TenantRole;
 use blixard_core::data::state::LastBackup;
 use blixard_core::deploy::generated_secrets;
-use blixard_core::model::command::{Command, DataChoice, DataCommand, VolumeCommand};
+use blixard_core::model::command::{
+    Command, CopyRequest, DataChoice, DataCommand, OperationRequest, VolumeCommand,
+};
 use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{ClusterState, Desired, Phase, Run};
 use blixard_core::vm::state::pending::restore_hint;
@@ -22,6 +24,7 @@ use blixard_model::{Backing, Epoch, NodeId, TenantName, VmId, VolumeId, VolumeNa
 use tonic::{Request, Response, Status};
 
 use super::DataApi;
+use super::repository::hosts_for;
 use crate::cluster::service::change::find as find_node;
 use crate::service::{Reply, ResponseStream, parse_optional};
 use crate::status;
@@ -182,11 +185,34 @@ impl VolumeService for DataApi {
         Ok(Response::new(ChooseDataResponse {}))
     }
 
-    type ExportStream = ResponseStream<ExportVolumeResponse>;
-
     async fn copy(&self, request: Request<CopyVolumesRequest>) -> Reply<Restore> {
-        self.copy_volumes(request).await
+        let (request, caller) = self.server.called(request)?;
+        let (vm, from) = (vm_id(&request.vm)?, vm_id(&request.from_vm)?);
+        let (volume, snapshot) = (parse_optional(&request.volume)?, parse_optional(&request.snapshot)?);
+        caller.audit_unless(request.dry_run);
+        caller.describe("volume copy", &format!("from {from}"));
+        caller.require(from.tenant(), TenantRole::Deployer)?;
+        caller.require_on(&vm, TenantRole::Deployer)?;
+        self.server.linearize().await?;
+        let nodes = self.server.state.read(|state| {
+            generated_secrets::check_copy(state, &vm, &from).map_err(status::refused)?;
+            let mut nodes = hosts_for(state, &vm, &request.node)?;
+            nodes.sort_by_key(|node| state.volumes_of(&from).all(|(_, volume)| volume.node != *node));
+            Ok::<_, Status>(nodes)
+        })?;
+        let on = |node| {
+            OperationRequest::Copy(CopyRequest {
+                from: from.clone(),
+                volume: volume.clone(),
+                snapshot: snapshot.clone(),
+                node,
+            })
+        };
+        let copy = self.choose_request(&vm, nodes.into_iter().map(on))?;
+        self.begin_restore(&caller, &request.request_id, &vm, copy, request.dry_run).await
     }
+
+    type ExportStream = ResponseStream<ExportVolumeResponse>;
 
     async fn export(&self, request: Request<ExportVolumeRequest>) -> Reply<Self::ExportStream> {
         self.export_volume(request).await.map(Response::new)
