@@ -9,18 +9,9 @@ use super::state::{Issued, OrderFailure};
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum IngressCommand {
     /// The leader is about to obtain a certificate. `attempt` is one more than the last one for this name.
-    Begin {
-        name: Domain,
-        attempt: u64,
-        thumbprint: Option<Sha256Hash>,
-    },
-    End {
-        name: Domain,
-        attempt: u64,
-        result: Result<Issued, OrderFailure>,
-    },
+    Begin { name: Domain, attempt: u64, thumbprint: Option<Sha256Hash> },
+    /// The order that `Begin` announced has a result.
+    End { name: Domain, attempt: u64, result: Result<Issued, OrderFailure> },
     /// A user wants a new certificate for a domain now.
-    Renew {
-        domain: Domain,
-    },
+    Renew { domain: Domain },
 }

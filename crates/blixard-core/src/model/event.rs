@@ -184,60 +184,40 @@ pub enum EventKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataChange {
-    OperationBegun {
-        operation: OperationId,
-        kind: String,
-    },
-    OperationPhase {
-        operation: OperationId,
-        phase: OperationPhase,
-    },
-    OperationEnded {
-        operation: OperationId,
-        kind: String,
-        result: OperationResult,
-    },
-    SnapshotDeletionRequested {
-        name: SnapshotName,
-    },
-    SnapshotDeleted {
-        name: SnapshotName,
-    },
+    /// An operation was accepted.
+    OperationBegun { operation: OperationId, kind: String },
+    /// An operation has reached another phase.
+    OperationPhase { operation: OperationId, phase: OperationPhase },
+    /// An operation has succeeded, failed or was cancelled.
+    OperationEnded { operation: OperationId, kind: String, result: OperationResult },
+    /// A snapshot's host must delete it.
+    SnapshotDeletionRequested { name: SnapshotName },
+    /// A snapshot is gone.
+    SnapshotDeleted { name: SnapshotName },
     /// A deployment changed `backup` or `update.rollbackData`.
     ProtectionSet,
-    BackupFailed {
-        reason: String,
-    },
+    /// A backup of the VM has failed.
+    BackupFailed { reason: String },
+    /// An update with `rollbackData` is over.
     TrialEnded,
     /// This and the following are recorded from state machine version 11.
-    Renamed {
-        from: VmId,
-        to: VmId,
-    },
+    Renamed { from: VmId, to: VmId },
     /// The VM must stay on its host because of these shared directories.
-    Pinned {
-        directories: Vec<String>,
-    },
+    Pinned { directories: Vec<String> },
+    /// The VM no longer has to stay on its host.
     Unpinned,
     /// The VM waits for a decision about its data.
     Held,
+    /// The decision about its data was made.
     Chosen,
     /// A host has reported an image that the recovered cluster did not know.
-    Found {
-        volume: VolumeName,
-    },
+    Found { volume: VolumeName },
     /// Only from state machine version 13.
-    Grown {
-        volume: VolumeName,
-        size_mib: u64,
-    },
-    Imported {
-        volume: VolumeName,
-    },
+    Grown { volume: VolumeName, size_mib: u64 },
+    /// A volume has taken over existing data.
+    Imported { volume: VolumeName },
     /// A warning of a deployment.
-    Warning {
-        text: String,
-    },
+    Warning { text: String },
 }
 
 /// What an event is about.

@@ -110,38 +110,26 @@ impl fmt::Display for WorkKey {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Step {
     /// Copies the VM's own images. Its hypervisor has those in `attached` open.
-    Capture {
-        attached: BTreeSet<VolumeName>,
-    },
+    Capture { attached: BTreeSet<VolumeName> },
     /// Opens the repository, and copies only what differs from the last backup.
-    CaptureChanges {
-        attached: BTreeSet<VolumeName>,
-        upload: Upload,
-    },
+    CaptureChanges { attached: BTreeSet<VolumeName>, upload: Upload },
+    /// Copies the images of one of the VM's snapshots.
     CopySnapshot(SnapshotKey),
     /// Restores the backup with this ID.
     Download(String),
     /// Copies the images that another VM's export offers on this host.
     CopyExport(Export),
     /// The same for an export on another host.
-    Fetch {
-        peer: NodeId,
-        export: OperationId,
-    },
+    Fetch { peer: NodeId, export: OperationId },
     /// Serves the images of the work directory, or of a snapshot, to another host.
-    Offer {
-        peer: NodeId,
-        snapshot: Option<SnapshotKey>,
-    },
+    Offer { peer: NodeId, snapshot: Option<SnapshotKey> },
     /// Turns the copies into a snapshot.
     Keep(SnapshotKey),
     /// Turns the copies into the images of a VM that does not run.
-    Install {
-        vm: VmId,
-        kept: Option<Kept>,
-    },
+    Install { vm: VmId, kept: Option<Kept> },
     /// Gives a VM that does not run the data back that an unfinished restore has kept in this snapshot.
     Undo(SnapshotKey),
+    /// Stores the copies in a repository as a backup.
     Upload(Upload),
     /// Moves the images of a VM that does not run to their new names.
     Rename(Rename),
