@@ -28,10 +28,7 @@ impl ClusterState {
             }
             AccessCommand::CreateToken { hash, user, ttl_ms, note } => {
                 self.check_admin(context.by)?;
-                if !(1..=API_TOKEN_TTL_MAX_MS).contains(ttl_ms) {
-                    return Err(AccessRejection::TokenLifetime { ttl_ms: *ttl_ms }.into());
-                }
-                let expires = UnixMillis(context.at.0.saturating_add(*ttl_ms));
+                let expires = expiry(*ttl_ms, context)?;
                 let token = ApiToken {
                     user: *user,
                     created: context.at,
@@ -75,14 +72,12 @@ impl ClusterState {
     ) -> Result<Outcome, AccessRejection> {
         let token = self.own_token(hash, context)?;
         let user = token.user;
-        if !(1..=API_TOKEN_TTL_MAX_MS).contains(&ttl_ms) {
-            return Err(AccessRejection::TokenLifetime { ttl_ms });
-        }
+        let wanted = expiry(ttl_ms, context)?;
         if context.at >= token.expires {
             return Err(AccessRejection::TokenExpired { user });
         }
         let limit = self.access.renewable_until(token).ok_or(AccessRejection::RenewalOff { user })?;
-        let wanted = UnixMillis(context.at.0.saturating_add(ttl_ms));
+
         if wanted <= token.expires {
             return Ok(Outcome::Unchanged);
         }
@@ -144,6 +139,12 @@ impl ClusterState {
         self.note(context, EventKind::ApiTokenCreated { user });
         Ok(context.changed())
     }
+}
+
+/// When a token with this lifetime expires.
+fn expiry(ttl_ms: u64, context: ApplyContext) -> Result<UnixMillis, AccessRejection> {
+    let is_valid = (1..=API_TOKEN_TTL_MAX_MS).contains(&ttl_ms);
+    if is_valid { Ok(context.at.plus(ttl_ms)) } else { Err(AccessRejection::TokenLifetime { ttl_ms }) }
 }
 
 #[cfg(test)]

@@ -67,14 +67,10 @@ pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
 
 fn ingress_facts(policy: &IngressPolicy) -> BTreeMap<String, Vec<String>> {
     let acme = policy.acme.as_ref().map(|acme| {
-        let trusted = acme
-            .ca_certificate
-            .as_ref()
-            .map(|pem| format!("trusts {:.19}", Sha256Hash::of(pem.as_bytes()).to_string()));
-        (
-            "ACME account".to_owned(),
-            [acme.email.clone(), acme.server.clone()].into_iter().chain(trusted).collect(),
-        )
+        let digest = acme.ca_certificate.as_ref().map(|pem| Sha256Hash::of(pem.as_bytes()).to_string());
+        let trusted = digest.map(|digest| format!("trusts {digest:.19}"));
+        let facts = [acme.email.clone(), acme.server.clone()].into_iter().chain(trusted);
+        ("ACME account".to_owned(), facts.collect())
     });
     let certificates = policy.certificates.iter().map(|(name, certificate)| {
         let facts = [
@@ -86,10 +82,8 @@ fn ingress_facts(policy: &IngressPolicy) -> BTreeMap<String, Vec<String>> {
         ];
         (format!("certificate {name}"), facts.into_iter().flatten().collect())
     });
-    let nodes = policy
-        .nodes
-        .as_ref()
-        .map(|names| ("nodes".to_owned(), names.iter().map(ToString::to_string).collect()));
+    let nodes = policy.nodes.as_ref().map(|names| names.iter().map(ToString::to_string).collect());
+    let nodes = nodes.map(|names| ("nodes".to_owned(), names));
     let proxies: Vec<_> = policy.trusted_proxies.iter().map(ToString::to_string).collect();
     let proxies = (!proxies.is_empty()).then(|| ("trusted proxies".to_owned(), proxies));
     let plain =
@@ -106,10 +100,9 @@ fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
             ));
         }
         if new.users.values().any(|user| user.roles.get(secret.tenant()) == Some(&TenantRole::Deployer)) {
-            warnings.push(format!(
-                "the deployers of tenant {} can read and replace the secret {secret}",
-                secret.tenant()
-            ));
+            let tenant = secret.tenant();
+            warnings
+                .push(format!("the deployers of tenant {tenant} can read and replace the secret {secret}"));
         }
     }
     let unknown = new.ingress.nodes.iter().flatten().filter(|name| state.node_by_name(name).is_none());
@@ -233,12 +226,11 @@ fn list<T: Display>(name: &str, values: &BTreeSet<T>) -> Option<String> {
 fn renewal(limit_ms: Option<u64>) -> String {
     let Some(limit_ms) = limit_ms else { return "not set".to_owned() };
     let units = [(86_400_000, "day"), (3_600_000, "hour"), (1000, "second")];
-    let (size, workload) =
-        units.into_iter().find(|(size, _)| limit_ms % size == 0).unwrap_or((1, "millisecond"));
+    let (size, unit) = units.into_iter().find(|(size, _)| limit_ms % size == 0).unwrap_or((1, "millisecond"));
     if limit_ms == 0 {
         "off".to_owned()
     } else {
-        format!("up to {} after creation", count(limit_ms / size, workload))
+        format!("up to {} after creation", count(limit_ms / size, unit))
     }
 }
 
@@ -276,16 +268,14 @@ pub fn policy_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
         unknown.map(|node| format!("the labels of the unknown node {node} have no effect until it joins")),
     );
     for node in state.nodes.values() {
-        let dropped = new
-            .fixed_labels(&node.name)
-            .into_iter()
-            .filter(|(key, value)| value.is_none() && node.label(key).is_some());
-        warnings.extend(dropped.map(|(key, _)| {
-            format!(
-                "node {} loses its label {key}, because the policy sets that key only on other nodes",
-                node.name
-            )
-        }));
+        let name = &node.name;
+        for (key, value) in new.fixed_labels(name) {
+            if value.is_none() && node.label(&key).is_some() {
+                warnings.push(format!(
+                    "node {name} loses its label {key}, because the policy sets that key only on other nodes"
+                ));
+            }
+        }
     }
     warnings
 }

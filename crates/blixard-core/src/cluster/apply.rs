@@ -115,10 +115,9 @@ impl ClusterState {
             return Err(Refused::TooManyTokens.into());
         }
         self.registry.tokens.retain(|_, token| kept(token));
-        let expires = UnixMillis(context.at.0.saturating_add(ttl_ms));
-        self.registry
-            .tokens
-            .insert(token, Token { roles: roles.clone(), expires, used: None, name: name.cloned() });
+        let expires = context.at.plus(ttl_ms);
+        let record = Token { roles: roles.clone(), expires, used: None, name: name.cloned() };
+        self.registry.tokens.insert(token, record);
         self.note(context, EventKind::TokenCreated { roles: roles.clone(), expires });
         Ok(context.changed())
     }
@@ -157,9 +156,9 @@ impl ClusterState {
         };
         let servers_left = self.nodes.iter().any(stays);
         let vms = self.vms.on(id).len();
-        let on_it =
+        let stored =
             self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.stored_on() == Some(id));
-        let volumes = on_it.count();
+        let volumes = stored.count();
         let node = self.known_node(id)?;
         if node.departure == Departure::Requested {
             return Ok(Outcome::Unchanged);
@@ -219,19 +218,8 @@ impl ClusterState {
             vm.came_from = vm.came_from.filter(|&host| host != gone);
         }
     }
-}
 
-fn is_kept(token: &Token, now: UnixMillis) -> bool {
-    let grace = if token.used.is_some() { TOKEN_REMEMBERED_MS } else { 0 };
-    now.0 <= token.expires.0.saturating_add(grace)
-}
-
-impl ClusterState {
-    pub(crate) fn admit_node(
-        &mut self,
-        admit: &AdmitNode,
-        context: ApplyContext,
-    ) -> Result<Outcome, Rejection> {
+    fn admit_node(&mut self, admit: &AdmitNode, context: ApplyContext) -> Result<Outcome, Rejection> {
         let id = match self.admission(admit, context.at)? {
             Admission::Repeated(id) => return self.certify_node(id, None, context),
             Admission::Returning(id) => {
@@ -243,12 +231,10 @@ impl ClusterState {
             Admission::New => self.registry.highest_node.next(),
         };
         let fence = self.fence_of(id, admit.roles.contains(&Role::Host));
-        let node = self
-            .nodes
-            .remove(&id)
-            .unwrap_or_else(|| Node::new(admit.name.clone(), admit.roles.clone(), fence));
-        self.nodes
-            .insert(id, Node { roles: admit.roles.clone(), fence, address: admit.address.clone(), ..node });
+        let known = self.nodes.remove(&id);
+        let node = known.unwrap_or_else(|| Node::new(admit.name.clone(), admit.roles.clone(), fence));
+        let node = Node { roles: admit.roles.clone(), fence, address: admit.address.clone(), ..node };
+        self.nodes.insert(id, node);
         self.registry.highest_node = self.registry.highest_node.max(id);
         self.fix_labels(id);
         self.review_fencing(context);
@@ -258,9 +244,7 @@ impl ClusterState {
         self.note(context, EventKind::NodeRegistered { node: id, name: admit.name.clone() });
         self.certify_node(id, None, context)
     }
-}
 
-impl ClusterState {
     /// Records the newest state machine version that a server supports. It may decrease after a downgrade.
     pub(crate) fn announce_version(
         &mut self,
@@ -308,6 +292,11 @@ impl ClusterState {
         let known_to_all = servers.map(|node| node.machine_version).min();
         self.machine_version = self.machine_version.max(known_to_all.unwrap_or_default());
     }
+}
+
+fn is_kept(token: &Token, now: UnixMillis) -> bool {
+    let grace = if token.used.is_some() { TOKEN_REMEMBERED_MS } else { 0 };
+    now <= token.expires.plus(grace)
 }
 
 #[cfg(test)]

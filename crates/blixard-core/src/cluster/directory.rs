@@ -94,9 +94,9 @@ mod tests {
 
     #[test]
     fn newer_term_outranks_partitioned_leader() {
-        let said = [leader_hint(4, 1), leader_hint(5, 2)];
-        assert_eq!(likely_leader(&said), Some(NodeId(2)));
-        assert_eq!(agreed_leader(3, &said), None);
+        let hints = [leader_hint(4, 1), leader_hint(5, 2)];
+        assert_eq!(likely_leader(&hints), Some(NodeId(2)));
+        assert_eq!(agreed_leader(3, &hints), None);
         assert_eq!(
             agreed_leader(3, &[leader_hint(4, 1), leader_hint(5, 2), leader_hint(5, 2)]),
             Some(NodeId(2))

@@ -104,8 +104,8 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
     }
     let gone = |id: NodeId| if id == survivor { None } else { Some(state.nodes.get(&id)?.name.clone()) };
     let volumes = state.volumes.iter().flat_map(|(vm, volumes)| {
-        let of = move |name| VolumeId { vm: vm.clone(), name };
-        volumes.iter().filter_map(move |(name, volume)| Some((of(name.clone()), gone(volume.stored_on()?)?)))
+        let id = move |name| VolumeId { vm: vm.clone(), name };
+        volumes.iter().filter_map(move |(name, volume)| Some((id(name.clone()), gone(volume.stored_on()?)?)))
     });
     let kept = state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && state.outlives_recovery(vm));
     let moves = |vm: &&Vm| vm.run.host().is_some() && !state.outlives_recovery(vm);
@@ -180,13 +180,8 @@ impl Recovery {
         let upgrade = self
             .is_outdated
             .then_some(Command::AnnounceVersion { node: self.survivor, newest: Feature::Changes.since() });
-        upgrade
-            .into_iter()
-            .chain([self.command()])
-            .chain(lost)
-            .chain(removed)
-            .chain(self.tokens.commands())
-            .collect()
+        let begin = upgrade.into_iter().chain([self.command()]);
+        begin.chain(lost).chain(removed).chain(self.tokens.commands()).collect()
     }
 
     /// The command that follows [`Self::commands`] in the log's `term`, if no other node can hold a lease.
@@ -254,10 +249,16 @@ mod operator_tests;
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::definition::{Definition, OnPartition, VolumeKind};
+    use blixard_model::definition::{Definition, VolumeKind};
+    use blixard_model::{CertificateSerial, Sha256Hash};
 
     use super::*;
-    use crate::fixture::{Cluster, facts, place, register, session, spec, volume};
+    use crate::cluster::state::version::StateMachineVersion;
+    use crate::fixture::{
+        Cluster, begin_incarnation, facts, keep_spec, place, register, session, spec, volume,
+    };
+    use crate::model::rejection::Rejection;
+    use crate::model::{PeerStatus, Role, Token};
 
     /// 2026-01-01, 00:01.
     const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
@@ -276,13 +277,13 @@ mod tests {
     fn summary_lists_cut_off_nodes_and_waiting_volumes() {
         let cluster = cluster();
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();
-        let told = recovery.to_string();
+        let summary = recovery.to_string();
         for words in [
             "revoked: n2.",
             "2 VMs will be rescheduled, at the earliest 130 s",
             "Volume default/db:data is on n2",
         ] {
-            assert!(told.contains(words), "no {words:?} in: {told}");
+            assert!(summary.contains(words), "no {words:?} in: {summary}");
         }
         assert_eq!(recovery.incarnation, Incarnation(3_156_481), "minutes since 2020");
         assert_eq!(plan(&cluster.state, NodeId(9), NOW), Err(CannotRecover::NoMember(NodeId(9))));
@@ -291,29 +292,21 @@ mod tests {
 
     #[test]
     fn recovery_of_an_old_state_stops_at_the_version_that_can_be_held() {
-        use crate::cluster::state::version::StateMachineVersion;
         let mut cluster = cluster();
         cluster.state.machine_version = StateMachineVersion::V11;
         let commands = plan(&cluster.state, NodeId(1), NOW).unwrap().commands();
-        assert_eq!(
-            commands[0],
-            Command::AnnounceVersion { node: NodeId(1), newest: StateMachineVersion::V12 }
-        );
+        let newest = StateMachineVersion::V12;
+        assert_eq!(commands[0], Command::AnnounceVersion { node: NodeId(1), newest });
     }
 
     #[test]
     fn keep_vms_are_listed_and_not_rescheduled() {
         let mut cluster = cluster();
-        let mut kept = spec(64);
-        kept.placement.on_partition = OnPartition::Keep;
-        for (name, generations) in [("kept", vec![kept.clone()]), ("either", vec![kept, spec(64)])] {
-            for (number, spec) in generations.into_iter().enumerate() {
-                cluster.deploy(name, ["a", "b"][number], spec);
-                if number == 0 {
-                    cluster.ok(place(name, 2, 1));
-                }
-            }
+        for name in ["kept", "either"] {
+            cluster.deploy(name, "a", keep_spec(64));
+            cluster.ok(place(name, 2, 1));
         }
+        cluster.deploy("either", "b", spec(64));
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();
         let named: Vec<_> =
             recovery.kept.iter().map(|(vm, node)| (vm.name().to_string(), node.to_string())).collect();
@@ -333,9 +326,6 @@ mod tests {
 
     #[test]
     fn recovery_ends_placements_and_cuts_off_other_nodes() {
-        use crate::model::rejection::Rejection;
-        use crate::model::{PeerStatus, Role, Token};
-        use blixard_model::{CertificateSerial, Sha256Hash};
         let mut cluster = cluster();
         for node in [1, 2] {
             cluster.ok(register(node, &[Role::Server, Role::Host]));
@@ -369,8 +359,6 @@ mod tests {
 
     #[test]
     fn recovery_cuts_off_nodes_unknown_to_survivor() {
-        use crate::model::PeerStatus;
-        use blixard_model::CertificateSerial;
         let mut cluster = cluster();
         cluster.state.registry.highest_serial = CertificateSerial(2);
         // Node 3 has since joined with certificate 3, and node 2 has received certificate 4. This copy of the state
@@ -378,10 +366,8 @@ mod tests {
         let peer_status = |cluster: &Cluster, node, serial| {
             cluster.state.peer_status(NodeId(node), CertificateSerial(serial))
         };
-        assert_eq!(
-            [(2, 4), (3, 3)].map(|(node, of)| peer_status(&cluster, node, of)),
-            [PeerStatus::Newer; 2]
-        );
+        assert_eq!(peer_status(&cluster, 2, 4), PeerStatus::Newer);
+        assert_eq!(peer_status(&cluster, 3, 3), PeerStatus::Newer);
         cluster.ok(plan(&cluster.state, NodeId(1), NOW).unwrap().command());
         assert_eq!(peer_status(&cluster, 2, 4), PeerStatus::Replaced);
         assert_eq!(peer_status(&cluster, 3, 3), PeerStatus::Removed);
@@ -396,11 +382,9 @@ mod tests {
     #[test]
     fn recovery_by_non_member_is_rejected() {
         let mut cluster = cluster();
-        let incarnation = Incarnation(9);
-        let survivor = Some(NodeId(9));
-        let command = Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor });
+
         let before = cluster.state.vms.clone();
-        assert!(cluster.apply(command).is_err());
+        assert!(cluster.apply(begin_incarnation(9, Some(9))).is_err());
         assert_eq!(cluster.state.vms, before);
     }
 }

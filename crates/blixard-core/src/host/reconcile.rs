@@ -170,6 +170,13 @@ enum Step {
     Wait(Option<BootMillis>),
 }
 
+impl Step {
+    /// Removes what is left of a run, and then records how it has ended.
+    fn end(ended: Ended) -> Self {
+        Self::Do(Action::Stop(StopCause::Ended(ended)))
+    }
+}
+
 /// Sends a VM status report unless the servers have already acknowledged it.
 fn report(memory: &VmMemory, epoch: Epoch, report: VmReport, again: Option<BootMillis>) -> Step {
     let known = memory.acknowledged.as_ref().is_some_and(|(at, what)| *at == epoch && *what == report);

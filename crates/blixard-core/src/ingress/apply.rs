@@ -45,11 +45,8 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), Refused> {
         let last = self.ingress.certificates.get(name).map_or(0, |record| record.attempt);
-        let due = self
-            .ingress
-            .wanted()
-            .get(name)
-            .and_then(|source| self.certificate_due(name, *source, context.at));
+        let source = self.ingress.wanted().get(name).copied();
+        let due = source.and_then(|source| self.certificate_due(name, source, context.at));
         if attempt != last + 1 || due.is_none_or(|due| context.at < due) {
             return Err(Refused::Outdated { name: name.clone() });
         }
@@ -163,10 +160,8 @@ impl ClusterState {
         if let Some(earlier) = earlier {
             let vms = deploy.vms.iter().map(|definition| &definition.vm);
             let deployed: BTreeSet<_> = workloads_of(vms, &deploy.rollout.settings).into_values().collect();
-            let settings: BTreeMap<_, _> = deployed
-                .into_iter()
-                .map(|workload| (workload, deploy.rollout.settings_of(workload)))
-                .collect();
+            let with_settings = |workload| (workload, deploy.rollout.settings_of(workload));
+            let settings: BTreeMap<_, _> = deployed.into_iter().map(with_settings).collect();
             self.begin_routes(&earlier, &settings, context);
         }
     }
@@ -174,12 +169,11 @@ impl ClusterState {
     /// Passes each contested domain on once its next workload serves, or its current one no longer runs.
     pub(crate) fn settle_domains(&mut self, context: ApplyContext) {
         for (domain, current) in self.ingress.contested.clone() {
-            let workloads: Vec<&VmId> = self
+            let claims = self
                 .ingress
                 .claims()
-                .filter(|site| domain.strip_prefix(site.domain.as_str()) == Some(site.path))
-                .map(|site| site.workload)
-                .collect();
+                .filter(|site| domain.strip_prefix(site.domain.as_str()) == Some(site.path));
+            let workloads: Vec<&VmId> = claims.map(|site| site.workload).collect();
             let serves = |workload| self.vms_of_workload(workload).any(|(id, vm)| self.serves(id, vm));
             let has_history = self.has(Feature::SettingsHistory);
             let is_gone = !workloads.contains(&&current)

@@ -137,11 +137,9 @@ impl NetworkMap {
     pub fn of(state: &ClusterState) -> Self {
         let nodes = state.nodes.keys().filter_map(|&id| Some((id, MapNode::host(state, id)?)));
         let servers = state.nodes.keys().filter_map(|&id| Some((id, MapNode::server(state, id)?)));
-        let vms = state
-            .network
-            .addresses
-            .keys()
-            .filter_map(|id| Some((state.instance_name(id).for_host(), MapVm::of(state, id)?)));
+        let addressed = state.network.addresses.keys();
+        let vms =
+            addressed.filter_map(|id| Some((state.instance_name(id).for_host(), MapVm::of(state, id)?)));
         Self {
             range: state.network.range,
             nodes: nodes.collect(),
@@ -263,12 +261,8 @@ impl MapVm {
             spec.into_iter().flat_map(|spec| &spec.ports).filter(is_open).filter_map(|(name, port)| {
                 let prefer_local =
                     routes.and_then(|routes| routes.get(name)).is_some_and(|route| route.prefer_local);
-                Some(Published {
-                    protocol: port.protocol,
-                    publish: port.publish?,
-                    port: port.port,
-                    prefer_local,
-                })
+                let &Port { protocol, publish, port, .. } = port;
+                Some(Published { protocol, publish: publish?, port, prefer_local })
             });
         Some(Self {
             address,
@@ -367,9 +361,8 @@ impl MapTracker {
             outdated.nodes.extend(state.nodes.keys());
         }
         // An event of any VM can make a node stale whose daemon is stopped, and no event marks the end of an extension.
-        outdated
-            .nodes
-            .extend(state.nodes.iter().filter(|(_, node)| node.extension.is_some()).map(|(id, _)| id));
+        let extended = state.nodes.iter().filter(|(_, node)| node.extension.is_some());
+        outdated.nodes.extend(extended.map(|(id, _)| id));
         outdated.nodes.extend(self.map.all_nodes().filter(|(_, node)| node.is_stale).map(|(id, _)| id));
         let mut presence_changed = BTreeSet::new();
         for event in state.events_after(self.seen).ok()? {
@@ -390,9 +383,8 @@ impl MapTracker {
         }
         if !presence_changed.is_empty() {
             let is_affected = |vm: &MapVm| vm.node.is_some_and(|node| presence_changed.contains(&node));
-            outdated
-                .vms
-                .extend(self.map.vms.iter().filter(|(_, vm)| is_affected(vm)).map(|(id, _)| id.clone()));
+            let affected = self.map.vms.iter().filter(|(_, vm)| is_affected(vm));
+            outdated.vms.extend(affected.map(|(id, _)| id.clone()));
         }
         Some(outdated)
     }

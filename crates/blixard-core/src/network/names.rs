@@ -89,7 +89,7 @@ impl NetworkMap {
             return Resolved::NoAddress;
         }
         match self.vms.iter().find(|(_, vm)| vm.address == address) {
-            Some((id, vm)) if id.tenant() == caller.tenant() || vm.allow_from.contains(caller.tenant()) => {
+            Some((id, vm)) if vm.admits(id, caller.tenant()) => {
                 Resolved::Pointer(vm.instance_of.as_ref().unwrap_or(id).clone())
             }
             _ => Resolved::NoSuchName,

@@ -120,10 +120,8 @@ mod tests {
             (peers_with_db_on(Some(2)), peers_with_db_on(None), peers_with_db_on(Some(1)));
         let none = PeerChanges::default;
         assert_eq!(PeerChanges::between(&before, &before), none());
-        assert_eq!(
-            PeerChanges::between(&before, &stopped),
-            PeerChanges { withdraw: vec![address(3)], ..none() }
-        );
+        let withdraw = vec![address(3)];
+        assert_eq!(PeerChanges::between(&before, &stopped), PeerChanges { withdraw, ..none() });
         let add = vec![("key1", vec![address(3)])];
         assert_eq!(PeerChanges::between(&before, &moved), PeerChanges { add, ..none() });
     }

@@ -40,8 +40,6 @@ impl NetworkMap {
 /// Two hosts. `shop/web` runs on the first; `shop/db`, which admits the tenant `ops`, and `ops/probe` on the second.
 #[cfg(test)]
 pub(super) fn example() -> NetworkMap {
-    use std::net::Ipv4Addr;
-
     use blixard_model::definition::Protocol;
 
     use super::map::{MapVm, Published};
@@ -83,11 +81,24 @@ pub(super) fn example() -> NetworkMap {
     }
 }
 
+/// A public domain of `shop/web` without a certificate.
+#[cfg(test)]
+pub(super) fn example_site() -> super::sites::MapSite {
+    super::sites::MapSite {
+        workload: "shop/web".parse().unwrap(),
+        port: "http".to_owned(),
+        position: 0,
+        clients: [].into(),
+        certificate: None,
+        passes_challenges: false,
+        needs_https: false,
+        routes: Vec::new(),
+    }
+}
+
 /// Like [`example`], but `shop/web` is a group of three replicas with the addresses 10.213.0.10 to 10.213.0.12.
 #[cfg(test)]
 pub(super) fn example_with_replicas() -> NetworkMap {
-    use std::net::Ipv4Addr;
-
     use super::map::MapVm;
 
     let (mut map, group) = (example(), "shop/web".parse().unwrap());

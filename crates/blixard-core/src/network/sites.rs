@@ -148,13 +148,8 @@ impl MapRoute {
         };
         if redirect.is_none() {
             entry.partner = partner_of(ingress, sites.first()?).cloned();
-            entry.set_guards(
-                ingress
-                    .guards(workload, port)
-                    .into_iter()
-                    .map(|guard| MapGuard::of(ingress, workload, guard))
-                    .collect(),
-            );
+            let guards = ingress.guards(workload, port).into_iter();
+            entry.set_guards(guards.map(|guard| MapGuard::of(ingress, workload, guard)).collect());
         }
         Some(entry)
     }
@@ -241,29 +236,26 @@ pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
         domains.entry(site.domain).or_default().push(site);
     }
     let entry = |(domain, sites): (&Domain, Vec<Site<'_>>)| {
-        let ports = sites.chunk_by(|one, next| {
-            (one.workload, one.port, one.redirect) == (next.workload, next.port, next.redirect)
+        let ports = sites.chunk_by(|site, next| {
+            (site.workload, site.port, site.redirect) == (next.workload, next.port, next.redirect)
         });
         let routes: Vec<_> = ports.filter_map(|sites| MapRoute::of(ingress, sites)).collect();
         let MapRoute { workload, port, position, clients, http, guards, partner, .. } =
             routes.first()?.clone();
         let is_plain = sites.iter().all(Site::is_plain) && http.auth.is_none();
+        let needs_no_routes =
+            is_plain && guards.is_empty() && partner.is_none() && http == HttpRoute::default();
+        let uses_http_challenge =
+            matches!(ingress.policy.source_of(domain), Some((_, CertificateSupply::Http(_))));
         let site = MapSite {
             workload,
             port: if is_plain { port } else { String::new() },
             position,
             clients,
             certificate: ingress.served(domain).map(|(name, issued)| (name.clone(), issued.id)),
-            passes_challenges: !matches!(
-                ingress.policy.source_of(domain),
-                Some((_, CertificateSupply::Http(_)))
-            ),
+            passes_challenges: !uses_http_challenge,
             needs_https: state.has(Feature::PlainHttp) && ingress.policy.wants_https(domain),
-            routes: if is_plain && guards.is_empty() && partner.is_none() && http == HttpRoute::default() {
-                Vec::new()
-            } else {
-                routes
-            },
+            routes: if needs_no_routes { Vec::new() } else { routes },
         };
         Some((domain.clone(), site))
     };
@@ -316,11 +308,8 @@ impl NetworkMap {
         }
         let routes = self.sites.values().flat_map(|site| &site.routes);
         let guarded = routes.filter(|route| route.workload == *vm.workload(id) && route.http.auth.is_some());
-        let ports: BTreeSet<_> = guarded
-            .filter_map(|route| vm.served.get(&route.port))
-            .chain(&vm.details.signed_in)
-            .copied()
-            .collect();
+        let served = guarded.filter_map(|route| vm.served.get(&route.port));
+        let ports: BTreeSet<_> = served.chain(&vm.details.signed_in).copied().collect();
         (!ports.is_empty() && !self.proxy.on_trial.contains(&vm.address)).then_some(ports)
     }
 

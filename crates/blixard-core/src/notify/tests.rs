@@ -29,12 +29,11 @@ impl Leader {
         for _ in 0..seconds / 2 {
             let now = BootMillis(self.seconds * 1000);
             if let Some(batch) = self.outbox.observe(&findings, &self.reported, now) {
-                let problems = batch
-                    .problems
-                    .iter()
-                    .map(|one| format!(" {}{}", if one.has_ended { '~' } else { '+' }, one.topic.subject));
-                let words: String =
-                    problems.chain(batch.recoveries.iter().map(|one| format!(" -{}", one.subject))).collect();
+                let sign = |notice: &Notice| if notice.has_ended { '~' } else { '+' };
+                let problems =
+                    batch.problems.iter().map(|notice| format!(" {}{}", sign(notice), notice.topic.subject));
+                let recoveries = batch.recoveries.iter().map(|topic| format!(" -{}", topic.subject));
+                let words: String = problems.chain(recoveries).collect();
                 sent.push(format!("{}{words}", self.seconds));
                 if self.is_receiver_down {
                     self.outbox.failed(now);
@@ -105,6 +104,10 @@ fn problem_that_ends_during_an_outage_is_still_sent() {
     assert!(leader.reported.is_empty() && leader.outbox.is_empty());
 }
 
+fn as_json(batch: &Batch) -> serde_json::Value {
+    serde_json::from_str(&render(MessageFormat::Json, "c1", batch).body).unwrap()
+}
+
 fn batch(summaries: impl IntoIterator<Item = String>) -> Batch {
     let notice = |summary| {
         let (topic, problem) = found(TopicKind::Vm, "web", "", 0);
@@ -139,12 +142,9 @@ fn long_message_counts_what_it_leaves_out() {
     let batch = batch((0..500).map(|number| format!("{number} {}", "𝕏".repeat(5000))));
     let text = render(MessageFormat::Text, "c1", &batch).body;
     assert!(text.len() < 2000 && text.ends_with("and 500 more\n  run: blixard status\n"), "{text}");
-    let json: serde_json::Value =
-        serde_json::from_str(&render(MessageFormat::Json, "c1", &batch).body).unwrap();
-    assert_eq!(
-        (json["problems"].as_array().unwrap().len(), &json["omitted"]),
-        (200, &serde_json::json!(300))
-    );
+    let json = as_json(&batch);
+    assert_eq!(json["problems"].as_array().unwrap().len(), 200);
+    assert_eq!(json["omitted"], serde_json::json!(300));
 }
 
 #[test]
@@ -193,8 +193,7 @@ fn each_kind_of_recovery_names_its_subject_in_distinct_words() {
     let mut texts = BTreeSet::new();
     for kind in kinds {
         let batch = Batch { recoveries: [topic(kind, "subject-1")].into(), ..Batch::default() };
-        let body: serde_json::Value =
-            serde_json::from_str(&render(MessageFormat::Json, "c1", &batch).body).unwrap();
+        let body = as_json(&batch);
         let text = body["resolved"][0]["summary"].as_str().unwrap().to_owned();
         assert!(text.contains("subject-1"), "{text}");
         assert!(texts.insert(text), "{kind:?}");

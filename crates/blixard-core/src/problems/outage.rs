@@ -10,12 +10,8 @@ use crate::model::{Phase, Run};
 pub(super) fn find(view: &ClusterView<'_>, measured: &Measurements, found: &mut Problems) {
     found.open.extend(quorum(view));
     for vm in stopped_vms(view, measured) {
-        let host = view
-            .state
-            .vms
-            .get(vm)
-            .and_then(|vm| vm.run.host())
-            .map_or_default(|host| view.state.name_of(host));
+        let host = view.state.vms.get(vm).and_then(|vm| vm.run.host());
+        let host = host.map_or_default(|host| view.state.name_of(host));
         let summary = format!("has stopped on {host}, and cannot start until the cluster has a quorum");
         let problem = Problem::of_vm(Kind::Vm, vm, summary, "");
         found.add(Problem { command: String::new(), ..problem.with(Severity::Critical) });

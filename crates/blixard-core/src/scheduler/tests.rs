@@ -283,9 +283,9 @@ proptest! {
         prop_assert_eq!(&made, &plan(&cluster.state.clone(), UnixMillis(now)));
         for PlacementDecision { vm, node, epoch } in &made.placements {
             let facts = &cluster.state.nodes[node].session.as_ref().unwrap().facts;
-            let of = &cluster.state.vms[vm];
-            prop_assert_eq!(&facts.system, &of.target_generation().unwrap().system);
-            let needs_kvm = cluster.state.target_spec(of).unwrap().kvm == KvmUse::Required;
+            let record = &cluster.state.vms[vm];
+            prop_assert_eq!(&facts.system, &record.target_generation().unwrap().system);
+            let needs_kvm = cluster.state.target_spec(record).unwrap().kvm == KvmUse::Required;
             prop_assert!(facts.kvm || !needs_kvm);
             cluster.ok(place(&vm.to_string(), node.0, epoch.0));
         }

@@ -119,10 +119,7 @@ mod tests {
     use blixard_model::Sha256Hash;
 
     use super::*;
-
-    fn path(name: &str) -> StorePath {
-        format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{name}").parse().unwrap()
-    }
+    use crate::fixture::store_path as path;
 
     #[test]
     fn own_newest_generation_is_the_first_base() {

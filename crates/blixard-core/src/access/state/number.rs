@@ -15,6 +15,11 @@ fn expected<E: Error>(what: &str, found: &Value) -> E {
     E::custom(format!("expected {what}, got {found}"))
 }
 
+/// A bare number of this unit, or a text that names its own.
+fn amount(value: &Value, unit: Unit) -> Option<u64> {
+    value.as_u64().or_else(|| unit.parse(value.as_str()?))
+}
+
 pub(super) fn count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let value = Option::<Value>::deserialize(from)?;
     value.map(|value| value.as_u64().ok_or_else(|| expected("a whole number, 0 or more", &value))).transpose()
@@ -22,7 +27,7 @@ pub(super) fn count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D
 
 pub(super) fn mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let size = |value: Value| {
-        let size = value.as_u64().or_else(|| Unit::Mebibytes.parse(value.as_str()?));
+        let size = amount(&value, Unit::Mebibytes);
         size.ok_or_else(|| expected(r#"a whole number of MiB, or a size such as "4GiB""#, &value))
     };
     Option::<Value>::deserialize(from)?.map(size).transpose()
@@ -30,7 +35,7 @@ pub(super) fn mebibytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64
 
 pub(super) fn token_lifetime<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let duration = |value: Value| {
-        let ms = value.as_u64().or_else(|| Unit::Milliseconds.parse(value.as_str()?));
+        let ms = amount(&value, Unit::Milliseconds);
         ms.filter(|ms| *ms <= super::API_TOKEN_TTL_MAX_MS).ok_or_else(|| {
             expected(r#"at most 5 years, in milliseconds or as a duration such as "365d""#, &value)
         })
@@ -40,7 +45,7 @@ pub(super) fn token_lifetime<'de, D: Deserializer<'de>>(from: D) -> Result<Optio
 
 pub(crate) fn poll_interval<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let value = Value::deserialize(from)?;
-    let ms = value.as_u64().or_else(|| Unit::Milliseconds.parse(value.as_str()?));
+    let ms = amount(&value, Unit::Milliseconds);
     ms.filter(|ms| (1000..=super::DAY_MS).contains(ms)).ok_or_else(|| {
         expected(r#"1 second to 1 day, in milliseconds or as a duration such as "5m""#, &value)
     })
@@ -48,7 +53,7 @@ pub(crate) fn poll_interval<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D
 
 pub(crate) fn repository_size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let value = Value::deserialize(from)?;
-    let mib = value.as_u64().or_else(|| Unit::Mebibytes.parse(value.as_str()?));
+    let mib = amount(&value, Unit::Mebibytes);
     mib.filter(|mib| (1..=2048).contains(mib))
         .ok_or_else(|| expected(r#"1 to 2048 MiB, as a number or a size such as "1GiB""#, &value))
 }

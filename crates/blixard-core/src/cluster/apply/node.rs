@@ -74,7 +74,7 @@ impl ClusterState {
         key: NodeKey,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
+        let node = self.known_node(id)?;
         if node.key.replace(key) == Some(key) {
             return Ok(Outcome::Unchanged);
         }
@@ -99,7 +99,7 @@ impl ClusterState {
         if !self.has(Feature::Moves) {
             (facts.cpu, facts.has_ceph) = (String::new(), false);
         }
-        let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
+        let node = self.known_node(id)?;
         let same = |session: &HostSession| {
             session.daemon == daemon && session.boot == boot && session.facts == facts
         };

@@ -83,10 +83,8 @@ fn unresponsive_voter_is_replaced_only_by_learner() {
     let lost = || silent(voter(3), REPLACED_AFTER_MS);
     assert_eq!(plan(&three.state, &group(1, vec![voter(1), voter(2), lost()])), None);
     let four = cluster(&[1, 2, 3, 4]);
-    assert_eq!(
-        plan(&four.state, &group(1, vec![voter(1), voter(2), lost(), learner(4)])),
-        voters(&[1, 2, 4])
-    );
+    let with_learner = group(1, vec![voter(1), voter(2), lost(), learner(4)]);
+    assert_eq!(plan(&four.state, &with_learner), voters(&[1, 2, 4]));
     let briefly = silent(voter(3), REPLACED_AFTER_MS - 1);
     assert_eq!(plan(&four.state, &group(1, vec![voter(1), voter(2), briefly, learner(4)])), None);
     // A new leader applies the same timeout to members that have not responded to it yet.
@@ -147,7 +145,7 @@ fn leader_without_successor_reports_obstacle_and_adds_learners() {
     for second in [silent(learner(2), HEALTHY_WITHIN_MS), behind] {
         let stuck = group(1, vec![voter(1), second]);
         assert_eq!(plan(&two.state, &stuck), None);
-        assert!(obstacle(&two.state, &stuck, NodeId(1)).is_some_and(|said| said.contains("take over")));
+        assert!(obstacle(&two.state, &stuck, NodeId(1)).is_some_and(|reason| reason.contains("take over")));
     }
     for members in [vec![voter(1), learner(2)], vec![voter(1), voter(2)]] {
         assert_eq!(obstacle(&two.state, &group(1, members), NodeId(1)), None, "the removal is not blocked");

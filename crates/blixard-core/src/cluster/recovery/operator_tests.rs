@@ -1,10 +1,9 @@
 //! Tests of the operator's confirmations, and of the steps that follow a recovery.
 
-use blixard_model::definition::{Definition, OnPartition, VolumeKind};
+use blixard_model::definition::{Definition, VolumeKind};
 
 use super::*;
-use crate::fencing::assignment::{Intent, assignments_of};
-use crate::fixture::{Cluster, facts, place, register, session, spec, vm, volume};
+use crate::fixture::{Cluster, facts, keep_spec, place, register, session, spec, volume};
 use crate::model::{Departure, Quarantine, Role};
 
 const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
@@ -13,9 +12,7 @@ const NOW: UnixMillis = UnixMillis(1_767_225_660_000);
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 4096), (2, 4096), (3, 4096)]);
     cluster.ok(register(1, &[Role::Server, Role::Host]));
-    let mut kept = spec(64);
-    kept.placement.on_partition = OnPartition::Keep;
-    cluster.deploy("kept", "a", kept);
+    cluster.deploy("kept", "a", keep_spec(64));
     cluster.deploy("db", "b", Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(64) });
     cluster.ok(place("kept", 2, 1));
     cluster.start_on("db", 3, 1);
@@ -85,7 +82,5 @@ fn closures_are_not_fetched_from_cut_off_nodes() {
     cluster.state.fencing.quarantine = Quarantine::Over;
     cluster.ok(session(1, 2, facts(4096)));
     cluster.ok(place("kept", 1, cluster.vm("kept").last_epoch.next().0));
-    let assigned = assignments_of(&cluster.state, NodeId(1));
-    let Intent::Run(run) = &assigned.assignments[&vm("kept")].intent else { panic!("{assigned:?}") };
-    assert_eq!(run.sources, [NodeId(0); 0]);
+    assert_eq!(cluster.assigned_run("kept", 1).sources, [NodeId(0); 0]);
 }

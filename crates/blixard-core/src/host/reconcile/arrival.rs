@@ -17,8 +17,7 @@ pub fn awaits_activation(unit: &ObservedUnit, memory: &VmMemory) -> bool {
 
 pub(super) fn step(epoch: Epoch, run: &RunIntent, unit: Option<&ObservedUnit>, memory: &VmMemory) -> Step {
     let (generation, run) = (run.generation, || Box::new(run.clone()));
-    let failed =
-        |reason: String| Step::Do(Action::Stop(StopCause::Ended(Ended::failed(epoch, generation, reason))));
+    let failed = |reason: String| Step::end(Ended::failed(epoch, generation, reason));
     match unit {
         None if memory.has_started(epoch, generation) => failed("it has exited".to_owned()),
         None if memory.lacking == Some((epoch, generation)) => Step::Do(Action::Fetch { epoch, run: run() }),

@@ -43,12 +43,7 @@ impl Ended {
     }
 
     fn stopped(epoch: Epoch, reason: &str) -> Self {
-        Self {
-            epoch,
-            generation: STOPPED_ON_REQUEST,
-            exit: Exit::Failed,
-            reason: FailureReason::other(reason),
-        }
+        Self::failed(epoch, STOPPED_ON_REQUEST, reason.to_owned())
     }
 
     pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
@@ -71,16 +66,14 @@ impl Ended {
     }
 
     pub(super) fn final_report(&self) -> VmReport {
+        let generation = self.generation;
+        let reason = self.reason.clone();
         match self.exit {
-            Exit::Killed => VmReport::Failed { generation: STOPPED_ON_REQUEST, reason: self.reason.clone() },
+            Exit::Killed => VmReport::Failed { generation: STOPPED_ON_REQUEST, reason },
             _ if self.was_requested() => VmReport::Stopped,
-            Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
-            Exit::Failed | Exit::Unhealthy => {
-                VmReport::Failed { generation: self.generation, reason: self.reason.clone() }
-            }
-            Exit::HostFailed => {
-                VmReport::HostFailed { generation: self.generation, reason: self.reason.clone() }
-            }
+            Exit::Succeeded => VmReport::Succeeded { generation },
+            Exit::Failed | Exit::Unhealthy => VmReport::Failed { generation, reason },
+            Exit::HostFailed => VmReport::HostFailed { generation, reason },
         }
     }
 }

@@ -33,12 +33,10 @@ pub(super) fn step(
         (Intent::Stop | Intent::Kill, None, Some(ended)) if ended.exit != Exit::Killed => {
             report(memory, epoch, VmReport::Stopped, None)
         }
-        (Intent::Kill, _, None) => Step::Do(Action::Stop(StopCause::Ended(Ended::requested(epoch)))),
+        (Intent::Kill, _, None) => Step::end(Ended::requested(epoch)),
         (Intent::Stop, _, None) => Step::Do(stop(epoch, unit, StopCause::Ended(Ended::requested(epoch)))),
         (_, None, Some(ended)) => report(memory, epoch, ended.final_report(), None),
-        (_, _, None) if memory.fenced == Some(epoch) => {
-            Step::Do(Action::Stop(StopCause::Ended(Ended::lease_expired(epoch))))
-        }
+        (_, _, None) if memory.fenced == Some(epoch) => Step::end(Ended::lease_expired(epoch)),
         (Intent::Unreadable(what), unit, None) => unreadable::step(epoch, what, unit, memory),
         (Intent::Receive(run), unit, None) => arrival::step(epoch, run, unit, memory),
         (Intent::Run(_), Some(unit), None)
@@ -81,11 +79,11 @@ pub(super) fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) 
 /// Plans the next step for a VM that should run but has no systemd unit: it was never started here, or its unit is
 /// gone.
 fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
-    if [run.generation].into_iter().chain(run.continues).any(|one| memory.has_started(epoch, one)) {
-        let exit = memory.last_exit.filter(|(of, _)| *of == epoch);
+    let has_started = |generation| memory.has_started(epoch, generation);
+    if has_started(run.generation) || run.continues.is_some_and(has_started) {
+        let exit = memory.last_exit.filter(|(exit_epoch, _)| *exit_epoch == epoch);
         let reason = exit.map_or_else(|| "the VM exited".to_owned(), |(_, exit)| exit.to_string());
-        let ended = Ended::failed(epoch, run.generation, reason);
-        return Step::Do(Action::Stop(StopCause::Ended(ended)));
+        return Step::end(Ended::failed(epoch, run.generation, reason));
     }
     if memory.lacking == Some((epoch, run.generation)) {
         let fetching = VmReport::Fetching { generation: run.generation };
@@ -152,5 +150,5 @@ pub(super) fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUn
         },
         UnitState::Deactivating | UnitState::Activating | UnitState::Active => return Step::Wait(None),
     };
-    Step::Do(Action::Stop(StopCause::Ended(ended)))
+    Step::end(ended)
 }

@@ -18,15 +18,15 @@ pub(super) fn leaves_alone(assignment: Option<&Assignment>, epoch: Epoch) -> boo
     })
 }
 
-pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>, memory: &VmMemory) -> Step {
-    let Some(unit) = unit else { return absent(epoch, what, memory) };
+pub(super) fn step(epoch: Epoch, order: &Unreadable, unit: Option<&ObservedUnit>, memory: &VmMemory) -> Step {
+    let Some(unit) = unit else { return absent(epoch, order, memory) };
     let generation = if unit.epoch == Some(epoch) { unit.generation } else { None };
     match generation {
-        Some(_) if unit.is_up() => what.generation.map_or(Step::Wait(None), |generation| {
-            let last_error = Some(what.reason.clone());
+        Some(_) if unit.is_up() => order.generation.map_or(Step::Wait(None), |generation| {
+            let last_error = Some(order.reason.clone());
             report(memory, epoch, VmReport::Preparing { generation, last_error }, None)
         }),
-        Some(runs) => down(epoch, runs, unit),
+        Some(running) => down(epoch, running, unit),
         // The VM's systemd unit belongs to a placement that has ended, so stop it.
         None => Step::Do(Action::Stop(StopCause::Replaced)),
     }
@@ -34,9 +34,9 @@ pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>,
 
 /// Handles a VM that has an undecodable assignment and no systemd unit. Ends its placement, so that another host can
 /// run the VM.
-fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
-    let reason = what.reason.clone();
-    let ended = match (begun(epoch, memory), what.generation) {
+fn absent(epoch: Epoch, order: &Unreadable, memory: &VmMemory) -> Step {
+    let reason = order.reason.clone();
+    let ended = match (begun(epoch, memory), order.generation) {
         // Report a failure of the VM and not of the host. The VM may have written to new volumes, which the servers
         // would forget after a host failure.
         (Some(ran), _) => Ended::failed(epoch, ran, reason),
@@ -45,7 +45,7 @@ fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
         // would place the VM here again immediately, in an endless loop.
         (None, None) => return Step::Wait(None),
     };
-    Step::Do(Action::Stop(StopCause::Ended(ended)))
+    Step::end(ended)
 }
 
 /// The VM generation that this daemon has begun to run in this placement (epoch), if any.

@@ -29,11 +29,8 @@ impl Ingress {
         let served: BTreeMap<_, _> = before.sites().map(|site| (site.location(), site.workload)).collect();
         let mut seen = BTreeSet::new();
         let twice = self.claims().filter(|site| !seen.insert((site.domain, site.path)));
-        twice
-            .map(|site| {
-                (site.location(), served.get(&site.location()).copied().unwrap_or(site.workload).clone())
-            })
-            .collect()
+        let holder = |site: &Site<'_>| served.get(&site.location()).copied().unwrap_or(site.workload).clone();
+        twice.map(|site| (site.location(), holder(&site))).collect()
     }
 
     fn set_routed(&mut self, workload: &VmId, digest: Option<Sha256Hash>) {

@@ -5,7 +5,7 @@ use super::scope::{exemptions, is_total};
 use super::*;
 use crate::ingress::state::{Guard, GuardRule};
 use crate::network::map::Published;
-use crate::network::plan::example_with_replicas;
+use crate::network::plan::{example_site, example_with_replicas};
 use crate::network::sites::MapSite;
 use crate::time::UnixMillis;
 
@@ -18,33 +18,17 @@ fn map() -> NetworkMap {
         vm.served = [("http".to_owned(), 80), ("admin".to_owned(), 81)].into();
     }
     let name: Domain = "shop.test".parse().unwrap();
-    let certificate = Some((name.clone(), ID));
-    let public = MapSite {
-        workload: "shop/web".parse().unwrap(),
-        port: "http".into(),
-        position: 0,
-        clients: [].into(),
-        certificate,
-        passes_challenges: false,
-        needs_https: false,
-        routes: Vec::new(),
-    };
+    let public = MapSite { certificate: Some((name.clone(), ID)), ..example_site() };
     let clients = ["192.168.0.0/16".parse().unwrap()].into();
-    let private = MapSite { port: "admin".into(), clients, certificate: None, ..public.clone() };
+    let private = MapSite { port: "admin".into(), clients, ..example_site() };
     map.sites = [(name, public), ("*.shop.test".parse().unwrap(), private)].into();
     map
 }
 
 fn config(map: &NetworkMap) -> ProxyConfig {
-    ProxyConfig::of(
-        map,
-        ProxyHost {
-            program: "",
-            certificates: &map.certificates(),
-            has_ipv6: false,
-            settings: ProxySettings::default(),
-        },
-    )
+    let certificates = &map.certificates();
+    let settings = ProxySettings::default();
+    ProxyConfig::of(map, ProxyHost { program: "", certificates, has_ipv6: false, settings })
 }
 
 fn file<'a>(config: &'a ProxyConfig, prefix: &str) -> &'a str {
@@ -66,10 +50,9 @@ fn only_a_stricter_guard_ends_open_connections() {
             clients.iter().map(|range| range.parse().unwrap()).collect();
         config(&changed).newly_guarded(&config(&map())).collect::<String>()
     };
-    assert_eq!(
-        [ended(&["192.168.0.0/16"]), ended(&["192.168.0.0/16", "10.0.0.0/8"]), ended(&[])],
-        ["", "", ""]
-    );
+    for clients in [&["192.168.0.0/16"][..], &["192.168.0.0/16", "10.0.0.0/8"], &[]] {
+        assert_eq!(ended(clients), "");
+    }
     assert_eq!(ended(&["192.168.1.0/24"]), "shop:web:admin");
 }
 
@@ -91,15 +74,10 @@ fn health_needs_no_reload_and_a_renewal_does() {
     changed.vms.get_mut(&"shop/web-1".parse().unwrap()).unwrap().healthy = false;
     let after = config(&changed);
     assert_eq!(after.fingerprint, before.fingerprint);
-    assert!(
-        !after.servers["shop:web:http/web-1"]
-            && file(&after, CONFIG_FILE).contains("10.213.0.11:80 disabled\n")
-    );
-    changed
-        .sites
-        .values_mut()
-        .flat_map(|site| &mut site.certificate)
-        .for_each(|(_, id)| *id = Sha256Hash([2; 32]));
+    assert!(!after.servers["shop:web:http/web-1"]);
+    assert!(file(&after, CONFIG_FILE).contains("10.213.0.11:80 disabled\n"));
+    let certificates = changed.sites.values_mut().flat_map(|site| &mut site.certificate);
+    certificates.for_each(|(_, id)| *id = Sha256Hash([2; 32]));
     assert_ne!(config(&changed).fingerprint, before.fingerprint);
 }
 

@@ -1,8 +1,7 @@
 use super::*;
 use crate::model::{PROXY_PORTS, PortConflict, ProxyReport};
 use crate::network::map::{OutboundLimit, Published};
-use crate::network::plan::{example, example_with_replicas};
-use crate::network::sites::MapSite;
+use crate::network::plan::{example, example_site, example_with_replicas};
 use crate::network::{ipv6, table};
 
 const NAMES: UplinkNames<'_> = UplinkNames { inward: "eno1", outward: "vpn0" };
@@ -30,17 +29,7 @@ fn ports_of(plan: &ProbePlan, traffic: &Traffic) -> Vec<u16> {
 fn with_ingress(mut map: NetworkMap) -> NetworkMap {
     let proxy = ProxyReport { ports: PROXY_PORTS.into(), problem: None };
     map.nodes.get_mut(&NodeId(1)).unwrap().report.proxy = Some(proxy);
-    let site = MapSite {
-        workload: "shop/web".parse().unwrap(),
-        port: "http".to_owned(),
-        position: 0,
-        clients: BTreeSet::new(),
-        certificate: None,
-        passes_challenges: false,
-        needs_https: false,
-        routes: Vec::new(),
-    };
-    map.sites.insert("shop.test".parse().unwrap(), site);
+    map.sites.insert("shop.test".parse().unwrap(), example_site());
     map
 }
 
@@ -108,10 +97,8 @@ fn port_is_tested_only_while_it_leads_to_a_vm() {
     let listener =
         PortConflict { protocol: Protocol::Tcp, port: 8080, address: HOST, uid: 0, privileged: true };
     let ports = PortTable::new(&map, NodeId(1), AddressRange::DEFAULT, &[listener].into());
-    assert_eq!(
-        ports_of(&ProbePlan::of_cluster_network(&map, NodeId(1), &ports, &host(&map)), &local),
-        [0_u16; 0]
-    );
+    let with_listener = ProbePlan::of_cluster_network(&map, NodeId(1), &ports, &host(&map));
+    assert_eq!(ports_of(&with_listener, &local), [0_u16; 0]);
 
     map.vms.values_mut().for_each(|vm| vm.healthy = false);
     assert_eq!(ports_of(&plan(&map, 1, &host(&map)), &local), [0_u16; 0]);

@@ -48,6 +48,11 @@ fn planned(cluster: &Cluster) -> Vec<String> {
     plan(&cluster.state, UnixMillis(0)).iter().map(shown).collect()
 }
 
+fn placed(cluster: &Cluster) -> Vec<(VmId, u64)> {
+    let placements = scheduler::plan(&cluster.state, UnixMillis(0)).placements;
+    placements.into_iter().map(|placement| (placement.vm, placement.node.0)).collect()
+}
+
 fn evict(name: &str, by: &str) -> Command {
     Command::Placement(PlacementCommand::Preempt { vm: vm(name), epoch: Epoch(1), by: vm(by) })
 }
@@ -131,10 +136,7 @@ fn freed_capacity_goes_to_preempting_vm() {
         "the VM is waiting for lower-priority default/low to stop and free capacity"
     );
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
-    let plan = scheduler::plan(&cluster.state, UnixMillis(0));
-    let placed: Vec<_> =
-        plan.placements.iter().map(|placement| (placement.vm.clone(), placement.node.0)).collect();
-    assert_eq!(placed, [(vm("vip"), 1)]);
+    assert_eq!(placed(&cluster), [(vm("vip"), 1)]);
     cluster.ok(place("vip", 1, 1));
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     assert_eq!(
@@ -158,10 +160,7 @@ fn early_victim_does_not_reclaim_capacity() {
         assert_eq!(plan.placements, [], "not all victims have stopped");
         assert_eq!(planned(&cluster), [] as [&str; 0]);
         cluster.ok(report(1, second, 1, VmReport::Stopped));
-        let plan = scheduler::plan(&cluster.state, UnixMillis(0));
-        let placed: Vec<_> =
-            plan.placements.iter().map(|placement| (placement.vm.clone(), placement.node.0)).collect();
-        assert_eq!(placed, [(vm("vip"), 1)]);
+        assert_eq!(placed(&cluster), [(vm("vip"), 1)]);
     }
 }
 

@@ -101,9 +101,9 @@ impl ClusterState {
         let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
         let Some(session) = session else { return Ok(()) };
         let others = self.vms.on(node).into_iter().filter(|&(other, _)| other != id);
-        let then = |(other, of): (&VmId, &Vm)| match defined.get(other) {
+        let then = |(other, record): (&VmId, &Vm)| match defined.get(other) {
             Some(spec) => self.usage_with(other, of, Some(spec)),
-            None => self.usage_of(other, of),
+            None => self.usage_of(other, record),
         };
         let used = others.map(then).fold(self.data.arriving_on(node), Usage::and);
         let others = self.volumes.keys().filter(|&other| other != id);

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::fixture::store_path;
 
 const A: PeerIndex = PeerIndex(0);
 const B: PeerIndex = PeerIndex(1);
@@ -123,9 +124,8 @@ fn capacity_error_reports_sizes() {
 
 #[test]
 fn only_rooted_closures_are_served() {
-    let path = |name: &str| crate::fixture::store_path(name);
-    let roots = [(RootName("vms/default/web/1".to_owned()), path("a"))];
-    assert!(may_serve(&roots, &path("a")) && !may_serve(&roots, &path("b")));
+    let roots = [(RootName("vms/default/web/1".to_owned()), store_path("a"))];
+    assert!(may_serve(&roots, &store_path("a")) && !may_serve(&roots, &store_path("b")));
 }
 
 #[test]
@@ -158,13 +158,13 @@ proptest! {
                 0 | 1 => if let NextRequest::Path(path) = transfer.ask(peer) {
                     prop_assert_eq!(asked.insert(path, peer), None);
                 },
-                2 => if let Some((&path, _)) = asked.iter().find(|(_, of)| **of == peer) {
+                2 => if let Some((&path, _)) = asked.iter().find(|(_, source)| **source == peer) {
                     transfer.landed(peer, path);
                 },
                 _ => {
                     transfer.parted(peer, broken());
                     let progress = transfer.progress().paths.0;
-                    asked.retain(|_, of| *of != peer);
+                    asked.retain(|_, source| *source != peer);
                     prop_assert!(progress <= count);
                 }
             }

@@ -224,7 +224,7 @@ proptest! {
         if planned.moves.is_empty() {
             return Ok(());
         }
-        let worst = |of: fn(&(Share, Share)) -> Share| planned.hosts.values().map(of).max();
+        let worst = |pick: fn(&(Share, Share)) -> Share| planned.hosts.values().map(pick).max();
         let for_room = planned.moves.iter().all(|step| matches!(step.reason, MoveReason::FreeCapacity { .. }));
         prop_assert!(!for_room || worst(|share| share.1) <= worst(|share| share.0), "it is no better");
         prop_assert_eq!(carry_out(&mut cluster, &planned.moves), predicted);

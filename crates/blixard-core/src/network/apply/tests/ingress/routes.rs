@@ -13,12 +13,8 @@ fn with(mut command: Command, http: &str) -> Command {
 }
 
 fn file(net: &Tracked, prefix: &str) -> String {
-    let host = ProxyHost {
-        program: "",
-        certificates: &[].into(),
-        has_ipv6: false,
-        settings: ProxySettings::default(),
-    };
+    let settings = ProxySettings::default();
+    let host = ProxyHost { program: "", certificates: &[].into(), has_ipv6: false, settings };
     ProxyConfig::of(&net.copy, host).files.into_iter().find(|(name, _)| name.starts_with(prefix)).unwrap().1
 }
 
