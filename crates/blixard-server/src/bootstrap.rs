@@ -195,6 +195,7 @@ mod tests {
 
     use super::*;
     use crate::fencing::leader::tests::bench::{Bench, HERE, HOST};
+    use crate::tests::init_cluster;
 
     fn register(node: NodeId, name: &str, role: Role) -> Command {
         Command::RegisterNode { node, name: name.parse().unwrap(), roles: [role].into() }
@@ -203,9 +204,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn name_conflict_does_not_block_other_announcements() {
         let bench = Bench::elected(None);
-        let (cluster, host) = (ClusterId([1; 16]), NodeId(HOST));
         let fingerprint = Sha256Hash([7; 32]);
-        bench.elsewhere.append(Command::InitCluster { cluster, machine_version: SUPPORTED_VERSIONS.newest });
+        bench.elsewhere.append(init_cluster());
         bench.elsewhere.append(register(HERE, "n1", Role::Server));
         bench.log.append(Command::Membership(MembershipCommand::AdoptAuthority { fingerprint }));
         let address: NodeAddress = "here:7440".parse().unwrap();
@@ -224,7 +224,7 @@ mod tests {
         );
         let renamed = register(HERE, "n3", Role::Server);
         assert!(!proposed.contains(&renamed), "{proposed:?}");
-        bench.log.append(register(host, "another", Role::Host));
+        bench.log.append(register(NodeId(HOST), "another", Role::Host));
         tokio::time::advance(NAME_RETRY_DELAY).await;
         bench.elsewhere.end_round(Ok(())).await;
         assert!(bench.elsewhere.commands().contains(&renamed), "the name is free now");

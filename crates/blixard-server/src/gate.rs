@@ -12,7 +12,7 @@ mod observer;
 mod record;
 mod refused_object;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod token_use;
 mod watched;
 

@@ -367,9 +367,8 @@ mod tests {
         let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
         let certify =
             |request: SigningRequest| std::future::ready(Ok(issue(&keyring, &request, clock.wall())));
-        timeout(Duration::from_secs(90), run_certificate_renewal_with(&keyring, &clock, certify))
-            .await
-            .unwrap_err();
+        let renewals = run_certificate_renewal_with(&keyring, &clock, certify);
+        timeout(Duration::from_secs(90), renewals).await.unwrap_err();
         assert!(!keyring.is_stale(UnixMillis(3000 * DAY_MS)));
     }
 
@@ -382,9 +381,8 @@ mod tests {
             asked.fetch_add(1, Ordering::Relaxed);
             std::future::ready(Ok(issue(&keyring, &request, UnixMillis(3000 * DAY_MS))))
         };
-        timeout(Duration::from_mins(50), run_certificate_renewal_with(&keyring, &clock, certify))
-            .await
-            .unwrap_err();
+        let renewals = run_certificate_renewal_with(&keyring, &clock, certify);
+        timeout(Duration::from_mins(50), renewals).await.unwrap_err();
         assert_eq!(asked.into_inner(), 1);
     }
 
@@ -399,9 +397,8 @@ mod tests {
             std::future::ready(Ok(issue_as(CertificateSerial(2), &keyring, &request, clock.wall())))
         };
         let is_revoked = |serial: CertificateSerial| serial == CertificateSerial(1);
-        timeout(Duration::from_mins(50), renewal_loop(&keyring, &clock, is_revoked, certify))
-            .await
-            .unwrap_err();
+        let renewals = renewal_loop(&keyring, &clock, is_revoked, certify);
+        timeout(Duration::from_mins(50), renewals).await.unwrap_err();
         assert_eq!((asked.into_inner(), keyring.serial()), (1, Some(CertificateSerial(2))));
     }
 
@@ -413,10 +410,10 @@ mod tests {
         for command in [authority, certify] {
             bench.log.append(Command::Membership(command));
         }
-        let void = || [1, 2].map(|serial| is_revoked(&bench.server, CertificateSerial(serial)));
-        assert_eq!(void(), [false, false], "a lagging state may still learn of the second certificate");
+        let revoked = || [1, 2].map(|serial| is_revoked(&bench.server, CertificateSerial(serial)));
+        assert_eq!(revoked(), [false, false], "a lagging state may still learn of the second certificate");
         let alone = FenceCommand::BeginIncarnation { incarnation: Incarnation(9), survivor: Some(HERE) };
         bench.log.append(Command::Fence(alone));
-        assert_eq!(void(), [false, true]);
+        assert_eq!(revoked(), [false, true]);
     }
 }

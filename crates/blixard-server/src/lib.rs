@@ -44,6 +44,8 @@ mod service;
 mod state_store;
 mod status;
 mod task;
+#[cfg(test)]
+mod tests;
 mod unkept_files;
 mod upload;
 mod vm;

@@ -111,12 +111,12 @@ mod tests {
 
     use blixard_api::hint::hint_of;
     use blixard_core::model::Role;
-    use blixard_core::model::command::Command;
     use blixard_core::ports::consensus::LinearizeError;
     use tonic::Code;
 
     use super::*;
     use crate::fencing::leader::tests::bench::{Bench, settle};
+    use crate::tests::register;
 
     #[tokio::test(start_paused = true)]
     async fn wait_lasts_for_hours_long_drain() {
@@ -131,8 +131,7 @@ mod tests {
             settle().await;
             assert!(!ended.load(Ordering::Relaxed), "the wait ended early");
             is_empty.store(true, Ordering::Relaxed);
-            let (node, name) = (blixard_model::NodeId(9), "n9".parse().unwrap());
-            bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
+            bench.log.append(register(9, Role::Host));
         };
         tokio::join!(wait, drained);
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Write as _;
 
 use blixard_core::access::state::{Grants, TenantRole};
+use tempfile::TempDir;
 
 use super::query::Query;
 use super::*;
@@ -18,6 +19,12 @@ fn entry(call: u8, who: &str, object: &str, result: AuditResult) -> AuditEntry {
         result,
         detail: String::new(),
     }
+}
+
+fn open(node: u64) -> (TempDir, AuditLog) {
+    let dir = tempfile::tempdir().unwrap();
+    let log = AuditLog::open(dir.path(), NodeId(node)).unwrap();
+    (dir, log)
 }
 
 fn everything() -> Query {
@@ -56,8 +63,7 @@ async fn copy(from: &AuditLog, to: &AuditLog, node: NodeId, batches: usize) {
 
 #[tokio::test]
 async fn end_of_call_replaces_its_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = AuditLog::open(dir.path(), NodeId(1)).unwrap();
+    let (_dir, log) = open(1);
     log.record(entry(1, "ci", "shop/web", AuditResult::Begun));
     log.record(entry(2, "ci", "shop/db", AuditResult::Begun));
     log.record(AuditEntry { at: UnixMillis(5000), ..entry(1, "ci", "shop/web", AuditResult::Ok) });
@@ -66,8 +72,7 @@ async fn end_of_call_replaces_its_start() {
 
 #[tokio::test]
 async fn filters_select_the_newest_matches() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = AuditLog::open(dir.path(), NodeId(1)).unwrap();
+    let (_dir, log) = open(1);
     for (call, who, object) in [(1, "ci", "shop/web"), (2, "bob", "blog/web"), (3, "ci", "blog/db")] {
         log.record(entry(call, who, object, AuditResult::Ok));
     }
@@ -83,8 +88,7 @@ async fn filters_select_the_newest_matches() {
 
 #[tokio::test]
 async fn viewer_reads_own_calls_and_own_tenants() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = AuditLog::open(dir.path(), NodeId(1)).unwrap();
+    let (_dir, log) = open(1);
     let detail = "blog/db failed".to_owned();
     log.record(AuditEntry { detail, ..entry(1, "admin", "blog/db, shop/web", AuditResult::Failed) });
     log.record(entry(2, "bob", "blog/db", AuditResult::Ok));
@@ -99,8 +103,7 @@ async fn viewer_reads_own_calls_and_own_tenants() {
 
 #[tokio::test]
 async fn torn_line_loses_no_other_record() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = AuditLog::open(dir.path(), NodeId(1)).unwrap();
+    let (dir, log) = open(1);
     log.record(entry(2, "ci", "shop/web", AuditResult::Ok));
     log.flush().await;
     let mut file = fs::File::options().append(true).open(dir.path().join("1.jsonl")).unwrap();
@@ -124,8 +127,7 @@ async fn rotation_discards_the_oldest_records() {
 
 #[tokio::test]
 async fn huge_entry_is_shortened_but_keeps_its_tenants() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = AuditLog::open(dir.path(), NodeId(1)).unwrap();
+    let (dir, log) = open(1);
     let huge = entry(1, "ci", &("shop/web, ".repeat(10_000) + "blog/db"), AuditResult::Failed);
     log.record(AuditEntry { detail: "€\n".repeat(100_000), ..huge });
     assert_eq!(listed(&log, Query { tenant: Some("blog".parse().unwrap()), ..everything() }).await.len(), 1);
@@ -134,8 +136,7 @@ async fn huge_entry_is_shortened_but_keeps_its_tenants() {
 
 #[tokio::test]
 async fn dropped_entries_are_counted() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = AuditLog::open(dir.path(), NodeId(1)).unwrap();
+    let (_dir, log) = open(1);
     log.shared().unwrap().dropped.store(3, Ordering::Relaxed);
     log.record(entry(1, "ci", "shop/web", AuditResult::Ok));
     assert!(listed(&log, everything()).await[0].contains("dropped 3 entries"));
@@ -143,9 +144,7 @@ async fn dropped_entries_are_counted() {
 
 #[tokio::test]
 async fn records_reach_third_server_once() {
-    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let [first, second, third] = [0_u8, 1, 2]
-        .map(|at| AuditLog::open(dirs[usize::from(at)].path(), NodeId(u64::from(at) + 1)).unwrap());
+    let [(_first_dir, first), (_second_dir, second), (third_dir, third)] = [1, 2, 3].map(open);
     first.record(entry(1, "ci", "shop/web", AuditResult::Ok));
     second.record(entry(2, "bob", "blog/db", AuditResult::Ok));
     copy(&first, &second, NodeId(2), 1).await;
@@ -153,7 +152,7 @@ async fn records_reach_third_server_once() {
         copy(&second, &third, NodeId(3), 2).await;
     }
     assert_eq!(listed(&third, everything()).await, ["1001 ci shop/web Ok", "1002 bob blog/db Ok"]);
-    assert_eq!(fs::read_to_string(dirs[2].path().join("1.jsonl")).unwrap().lines().count(), 1);
+    assert_eq!(fs::read_to_string(third_dir.path().join("1.jsonl")).unwrap().lines().count(), 1);
 }
 
 #[test]

@@ -73,16 +73,16 @@ mod tests {
     use std::assert_matches;
 
     use blixard_convert::{decode_outcome, encode_envelope};
-    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::model::Principal;
     use blixard_core::model::command::{COMMAND_MAX_BYTES, DeployRollout, Outcome, TakeOver};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_fakes::nix::{FakeFlake, FakeNix};
-    use blixard_model::{ClusterId, LogPosition, RequestId};
+    use blixard_model::{LogPosition, RequestId};
 
     use super::*;
     use crate::StateStore;
     use crate::deploy::tests;
+    use crate::tests::init_cluster;
 
     fn order() -> DeployOrder {
         let by = Some(Principal::User { node: NodeId(3), uid: 1000 });
@@ -179,9 +179,7 @@ mod tests {
         );
 
         let (state_store, position) = (StateStore::default(), |index| LogPosition { term: 1, index });
-        let command =
-            Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
-        let init = Envelope { request: RequestId([1; 16]), at: entry.at, by: None, command };
+        let init = Envelope { request: RequestId([1; 16]), at: entry.at, by: None, command: init_cluster() };
         state_store.apply(position(1), &encode_envelope(&init).unwrap()).unwrap();
         let outcome = decode_outcome(&state_store.apply(position(2), &bytes).unwrap()).unwrap();
         assert_matches!(outcome, Ok(Outcome::Deployed { .. }));
@@ -191,16 +189,12 @@ mod tests {
     #[test]
     fn incompressible_deployment_is_refused() {
         let mut vms: Vec<_> = (0..500).map(realistic).collect();
-        for one in &mut vms {
-            let label = |key: u32| (key.to_string(), noise(&format!("{} {key}", one.vm)).to_string());
-            one.spec.labels = (0..64).map(label).collect();
+        for vm in &mut vms {
+            let label = |key: u32| (key.to_string(), noise(&format!("{} {key}", vm.vm)).to_string());
+            vm.spec.labels = (0..64).map(label).collect();
         }
         let refused = check(&order(), &flake(), &vms, Encoding::Current).unwrap_err();
-        assert!(
-            refused.to_string().starts_with("the definitions of 500 VMs take "),
-            "{}",
-            refused.to_string()
-        );
+        assert!(refused.to_string().starts_with("the definitions of 500 VMs take "), "{refused}");
     }
 
     #[test]
@@ -211,9 +205,9 @@ mod tests {
 
     #[test]
     fn estimate_is_upper_bound_of_command_size() {
-        let foretold = largest(&(0..1).map(realistic).collect::<Vec<_>>()[0]);
-        let closure = ClosureRef { path_count: 900, nar_size: 3 << 30, ..foretold.closure.clone() };
-        let real = VmDefinition { closure, ..foretold.clone() };
+        let estimate = largest(&realistic(0));
+        let closure = ClosureRef { path_count: 900, nar_size: 3 << 30, ..estimate.closure.clone() };
+        let real = VmDefinition { closure, ..estimate.clone() };
         let size = |vms: Vec<VmDefinition>| {
             let command = Command::Deploy(Deploy {
                 deployment: DeploymentId([5; 16]),
@@ -233,6 +227,6 @@ mod tests {
             };
             encode_envelope(&envelope).unwrap().len()
         };
-        assert!(size(vec![real]) <= size(vec![foretold]));
+        assert!(size(vec![real]) <= size(vec![estimate]));
     }
 }

@@ -1,6 +1,5 @@
 use async_trait::async_trait;
 use blixard_core::access::state::TenantRole;
-use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::deploy::state::signature::NodeKey;
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::model::command::Command;
@@ -9,7 +8,7 @@ use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, NixStore as _};
 use blixard_core::ports::signer::Signer;
 use blixard_fakes::git::{FakeGit, FakeLogs};
 use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm, fake_store_path};
-use blixard_model::{ClusterId, Definition};
+use blixard_model::Definition;
 use ed25519_dalek::{Signer as _, SigningKey};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -19,6 +18,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::ConsoleAccess;
 use crate::fencing::leader::tests::bench::Bench;
+use crate::tests::{NoHosts, grants, init_cluster, register};
 
 const DEPLOYMENT: DeploymentId = DeploymentId([1; 16]);
 
@@ -88,15 +88,8 @@ impl Scene {
         let signer = Arc::new(Key(SigningKey::from_bytes(&[7; 32])));
         let node = bench.server.node;
         let log = &bench.elsewhere;
-        log.append(Command::InitCluster {
-            cluster: ClusterId([1; 16]),
-            machine_version: SUPPORTED_VERSIONS.newest,
-        });
-        log.append(Command::RegisterNode {
-            node,
-            name: "n1".parse().unwrap(),
-            roles: [Role::Builder].into(),
-        });
+        log.append(init_cluster());
+        log.append(register(node.0, Role::Builder));
         log.append(Command::SetNodeKey { node, key: signer.key() });
         let (git, logs) = (Arc::new(FakeGit::default()), Arc::new(FakeLogs::default()));
         let builder =
@@ -117,7 +110,7 @@ impl Scene {
     }
 
     async fn resolve(&self, order: DeployOrder) -> Resolved {
-        let hosts: Arc<dyn ConsoleAccess> = Arc::new(crate::gate::tests::NoHosts);
+        let hosts: Arc<dyn ConsoleAccess> = Arc::new(NoHosts);
         resolve(&self.server, &BuildsInFlight::default(), &hosts, order, self.steps.clone()).await.unwrap()
     }
 
@@ -141,10 +134,6 @@ impl Scene {
     }
 }
 
-fn deployer_of_shop() -> Grants {
-    Grants { roles: [("shop".parse().unwrap(), TenantRole::Deployer)].into(), ..Grants::default() }
-}
-
 fn validated(name: &str, vm: &EvaluatedVm, spec: Definition) -> ValidatedVm {
     let EvaluatedVm { drv, out, system, .. } = vm.clone();
     ValidatedVm { vm: name.parse().unwrap(), drv, out, system, definition: spec.clone().into(), spec }
@@ -164,7 +153,8 @@ async fn pipeline_deploys_without_a_grpc_call() {
 async fn missing_role_names_every_vm_and_commits_nothing() {
     let scene = Scene::new();
     let (source, _) = scene.flake(&["blog", "shop", "wiki"]).await;
-    let refused = scene.deploy(DeployOrder { grants: deployer_of_shop(), ..order(source) }).await;
+    let refused =
+        scene.deploy(DeployOrder { grants: grants("shop", TenantRole::Deployer), ..order(source) }).await;
     let Err(DeployError::NotDeployer(vms)) = refused else { panic!("{refused:?}") };
     assert_eq!(vms.iter().map(ToString::to_string).collect::<Vec<_>>(), ["blog/blog", "wiki/wiki"]);
     assert_eq!(scene.bench.elsewhere.commands(), []);
@@ -205,7 +195,10 @@ async fn batches_are_built_until_one_is_invalid() {
 
 #[tokio::test]
 async fn vm_of_another_tenant_is_not_built() {
-    assert_eq!(Scene::new().built_early(deployer_of_shop(), &["shop", "blog"]).await, ["shop"]);
+    assert_eq!(
+        Scene::new().built_early(grants("shop", TenantRole::Deployer), &["shop", "blog"]).await,
+        ["shop"]
+    );
 }
 
 #[test]

@@ -115,14 +115,13 @@ pub(crate) fn to_status(error: &DeployError, caller: &Caller) -> Status {
 #[cfg(test)]
 mod tests {
     use blixard_api::hint::hint_of;
-    use blixard_core::access::state::Grants;
 
     use super::*;
+    use crate::tests::grants;
 
     #[test]
     fn refusal_names_every_vm_in_a_wrong_tenant() {
-        let roles = [("shop".parse().unwrap(), TenantRole::Deployer)].into();
-        let caller = Caller::unaudited(None, Grants { roles, ..Grants::default() });
+        let caller = Caller::unaudited(None, grants("shop", TenantRole::Deployer));
         let vms = ["api", "blog/db"].map(|name| name.parse().unwrap());
         let denied = to_status(&DeployError::NotDeployer(vms.into()), &caller);
         assert!(denied.message().ends_with("the refused VMs are: default/api, blog/db"), "{denied}");

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use super::*;
+use crate::tests::FixedChannel;
 
 type Script = Mutex<VecDeque<Result<Applied, ProposeError>>>;
 
@@ -69,18 +70,8 @@ impl PeerChannels for PoweredOff {
     }
 }
 
-/// Peers whose connections fail immediately.
-struct Unreachable;
-
-#[async_trait]
-impl PeerChannels for Unreachable {
-    async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
-        Err(Status::unavailable("unreachable"))
-    }
-}
-
 async fn propose(log: &Arc<Log>) -> Result<Applied, ProposeError> {
-    Forwarding::new(log.clone(), Arc::new(Unreachable)).propose(b"command".to_vec()).await
+    Forwarding::new(log.clone(), Arc::new(FixedChannel::unreachable())).propose(b"command".to_vec()).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +98,7 @@ async fn writes_and_reads_fail_without_quorum() {
     for leader in [None, Some(1), Some(2)] {
         let log = Log::new(leader, Vec::new());
         assert_eq!(propose(&log).await, Err(ProposeError::NoQuorum), "{leader:?}");
-        let read = Forwarding::new(log.clone(), Arc::new(Unreachable)).linearize().await;
+        let read = Forwarding::new(log.clone(), Arc::new(FixedChannel::unreachable())).linearize().await;
         assert_eq!(read, Err(LinearizeError::NoQuorum), "{leader:?}");
     }
 }

@@ -5,10 +5,8 @@ mod connection;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
-use async_trait::async_trait;
 use blixard_api::v1::access_service_client::AccessServiceClient;
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
-use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_api::v1::vm_service_client::VmServiceClient;
 use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{GetVmRequest, ListVmsRequest, WatchRequest, WhoAmIRequest};
@@ -23,9 +21,10 @@ use prost::Message as _;
 use tonic::transport::Channel;
 
 use super::*;
+use crate::CallingNode;
 use crate::fencing::leader::tests::bench::{Bench, HOST, settle};
 use crate::roots::BuildsInFlight;
-use crate::{CallingNode, ConsoleAccess};
+use crate::tests::{NoHosts, grants};
 
 const POLICY: &str = r#"{
     "tenants": { "shop": {}, "bank": {} },
@@ -35,15 +34,6 @@ const POLICY: &str = r#"{
     },
     "rateLimit": { "perSecond": 1, "burst": 5 }
 }"#;
-
-pub(crate) struct NoHosts;
-
-#[async_trait]
-impl ConsoleAccess for NoHosts {
-    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
-        std::future::pending().await
-    }
-}
 
 fn apply(bench: &Bench, policy: &str) {
     let policy = Box::new(Policy::parse(policy).unwrap());
@@ -107,16 +97,12 @@ async fn user_sees_only_own_tenant() {
     let (bench, token) = cluster();
     let mut client = VmServiceClient::new(guarded(&bench, Listener::Api));
     let list = client.list(with_token(&token, ListVmsRequest { stale: true, ..ListVmsRequest::default() }));
-    assert_eq!(
-        list.await.unwrap().into_inner().vms.iter().map(|vm| &vm.vm).collect::<Vec<_>>(),
-        ["shop/web"]
-    );
+    let vms = list.await.unwrap().into_inner().vms;
+    assert_eq!(vms.iter().map(|vm| &vm.vm).collect::<Vec<_>>(), ["shop/web"]);
     let mut errors = BTreeSet::new();
     for vm in ["bank/db", "bank/none"] {
-        let status = client
-            .get(with_token(&token, GetVmRequest { vm: vm.to_owned(), stale: true }))
-            .await
-            .unwrap_err();
+        let request = GetVmRequest { vm: vm.to_owned(), stale: true };
+        let status = client.get(with_token(&token, request)).await.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied);
         errors.insert(status.message().to_owned());
     }
@@ -241,7 +227,7 @@ async fn removing_a_role_closes_its_streams() {
 #[tokio::test(start_paused = true)]
 async fn texts_name_only_the_callers_tenants() {
     let (bench, _) = cluster();
-    let grants = Grants { admin: false, roles: [("shop".parse().unwrap(), TenantRole::Viewer)].into() };
+    let grants = grants("shop", TenantRole::Viewer);
     let text = "shop/web: port 80/tcp is held by bank/db (ü bank/db/data), see /nix/store.";
     let redact =
         |grants| bench.server.state.read(|state| blixard_core::access::redact::redact(state, grants, text));

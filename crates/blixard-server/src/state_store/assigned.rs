@@ -81,19 +81,16 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::fencing::assignment;
-    use blixard_core::model::command::{Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
-    use blixard_core::model::{Desired, HostPolicy, NodeFacts, Role};
+    use blixard_core::model::command::Envelope;
+    use blixard_core::model::{Desired, Role};
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_model::{
-        ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, LogPosition, RequestId, Sha256Hash,
-        StorePath,
-    };
+    use blixard_model::{DaemonId, Definition, Epoch, LogPosition, RequestId};
 
     use super::super::{CHECKPOINT_VERSION, CheckpointFile, StateStore};
     use super::*;
+    use crate::tests::{deployment, facts, init_cluster, register};
 
     const HOST: NodeId = NodeId(1);
 
@@ -105,70 +102,18 @@ mod tests {
         assigned.follow(state, &envelope.command);
     }
 
-    fn deploy() -> Command {
-        let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
-        let hash = Sha256Hash([0; 32]);
-        let closure = ClosureRef {
-            root: root.clone(),
-            nar_hash: hash,
-            closure_digest: hash,
-            path_count: 1,
-            nar_size: 1,
-        };
-        let (vm, spec) = ("web".parse().unwrap(), Definition::minimal(1, 64));
-        let system = "x86_64-linux".to_owned();
-        Command::Deploy(Deploy {
-            deployment: DeploymentId([7; 16]),
-            source: "git+https://example.org/machines".parse().unwrap(),
-            named: None,
-            take_over: TakeOver::Refuse,
-            vms: vec![VmDefinition { vm, drv: root, system, closure, spec }],
-            builder: None,
-            base_revision: None,
-            rollout: DeployRollout::default(),
-        })
-    }
-
-    fn facts() -> NodeFacts {
-        NodeFacts {
-            cpus: 4,
-            memory_mib: 4096,
-            system: "x86_64-linux".to_owned(),
-            kvm: true,
-            kernel: String::new(),
-            version: String::new(),
-            disk_mib: None,
-            hypervisors: [].into(),
-            nix_version: String::new(),
-            policy: HostPolicy::default(),
-            shared: [].into(),
-            machine_version: SUPPORTED_VERSIONS.newest,
-            restart_lease_ms: 0,
-            cpu: "cpu".to_owned(),
-            has_ceph: false,
-        }
-    }
-
-    fn register(node: NodeId, name: &str) -> Command {
-        Command::RegisterNode { node, name: name.parse().unwrap(), roles: [Role::Host].into() }
-    }
-
     /// A cluster with one host and one unplaced VM.
     fn cluster(assigned: &Assigned) -> ClusterState {
         let mut state = ClusterState::default();
-        apply(
-            &mut state,
-            assigned,
-            Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
-        );
-        apply(&mut state, assigned, register(HOST, "n1"));
-        let (daemon, boot) = (DaemonId([1; 16]), "boot".to_owned());
-        apply(
-            &mut state,
-            assigned,
-            Command::OpenSession { node: HOST, daemon, boot, facts: Box::new(facts()) },
-        );
-        apply(&mut state, assigned, deploy());
+        let daemon = DaemonId([1; 16]);
+        for command in [
+            init_cluster(),
+            register(HOST.0, Role::Host),
+            Command::OpenSession { node: HOST, daemon, boot: "boot".to_owned(), facts: Box::new(facts()) },
+            Command::Deploy(deployment("web", Definition::minimal(1, 64))),
+        ] {
+            apply(&mut state, assigned, command);
+        }
         state
     }
 
@@ -185,7 +130,7 @@ mod tests {
         let placed = assigned.of(&state, HOST);
         assert_eq!(*placed, assignment::assignments_of(&state, HOST));
         assert_eq!(placed.assignments.len(), 1);
-        apply(&mut state, &assigned, register(NodeId(2), "n2"));
+        apply(&mut state, &assigned, register(2, Role::Host));
         assert!(Arc::ptr_eq(&placed, &assigned.of(&state, HOST)), "only an unrelated node was added");
         let vm = "web".parse().unwrap();
         apply(&mut state, &assigned, Command::SetDesired { vm, desired: Desired::Stopped });
@@ -206,7 +151,7 @@ mod tests {
         assert_eq!(woken(), [false, false]);
         apply(&mut state, &assigned, place());
         assert_eq!(woken(), [true, false]);
-        apply(&mut state, &assigned, register(NodeId(2), "n2"));
+        apply(&mut state, &assigned, register(2, Role::Host));
         assert_eq!(woken(), [false, true]);
         apply(&mut state, &assigned, Command::ForgetGenerations { keep: 1 });
         assert_eq!(woken(), [true, true], "`ForgetGenerations` emits no events");

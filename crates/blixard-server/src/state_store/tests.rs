@@ -20,6 +20,10 @@ fn init() -> Vec<u8> {
     encode_envelope(&Envelope { request: RequestId([1; 16]), at: UnixMillis(5), by: None, command }).unwrap()
 }
 
+fn delete(vm: &str) -> Command {
+    Command::DeleteVm { vm: vm.parse().unwrap(), files: Files::Keep, source: None, base_revision: None }
+}
+
 #[test]
 fn readers_are_notified_and_see_change() {
     let state_store = StateStore::default();
@@ -37,17 +41,7 @@ fn checkpoint_restores_state_as_of_its_creation() {
     state_store.apply(position(3), &init()).unwrap();
     let checkpoint = state_store.checkpoint();
     let before = state_store.read(ClusterState::clone);
-    let again = Envelope {
-        request: RequestId([2; 16]),
-        at: UnixMillis(6),
-        by: None,
-        command: Command::DeleteVm {
-            vm: "web".parse().unwrap(),
-            files: Files::Keep,
-            source: None,
-            base_revision: None,
-        },
-    };
+    let again = Envelope { request: RequestId([2; 16]), at: UnixMillis(6), by: None, command: delete("web") };
     state_store.apply(position(4), &encode_envelope(&again).unwrap()).unwrap();
 
     let restored = StateStore::default();
@@ -95,12 +89,7 @@ fn apply_sample_log(state_store: &StateStore, fourth: &str) {
     let command = |index: u64, vm: &str| {
         let mut request = [0; 16];
         request[15] = u8::try_from(index).unwrap();
-        let command = Command::DeleteVm {
-            vm: vm.parse().unwrap(),
-            files: Files::Keep,
-            source: None,
-            base_revision: None,
-        };
+        let command = delete(vm);
         encode_envelope(&Envelope { request: RequestId(request), at: UnixMillis(index), by: None, command })
             .unwrap()
     };
@@ -111,8 +100,8 @@ fn apply_sample_log(state_store: &StateStore, fourth: &str) {
     }
 }
 
-fn check_digests(said: StateDigest) -> Vec<u8> {
-    let StateDigest { revision, machine_version, digest } = said;
+fn check_digests(taken: StateDigest) -> Vec<u8> {
+    let StateDigest { revision, machine_version, digest } = taken;
     let command = Command::CheckDigest { revision, digest, machine_version };
     encode_envelope(&Envelope { request: RequestId([8; 16]), at: UnixMillis(9), by: None, command }).unwrap()
 }
@@ -124,13 +113,13 @@ fn diverged_server_halts_at_digest_check() {
         apply_sample_log(&state_store, fourth);
         state_store
     });
-    let said = leader.digests().borrow().unwrap();
-    assert_eq!((said.revision, said.machine_version), (Revision(4), SUPPORTED_VERSIONS.newest));
-    same.apply(position(6), &check_digests(said)).unwrap();
-    let halt = other.apply(position(6), &check_digests(said)).unwrap_err();
+    let taken = leader.digests().borrow().unwrap();
+    assert_eq!((taken.revision, taken.machine_version), (Revision(4), SUPPORTED_VERSIONS.newest));
+    same.apply(position(6), &check_digests(taken)).unwrap();
+    let halt = other.apply(position(6), &check_digests(taken)).unwrap_err();
     assert!(halt.reason.contains("at revision 4"), "{halt}");
     // A server without a digest for that entry, as after a restart, has nothing to compare.
-    StateStore::default().apply(position(6), &check_digests(said)).unwrap();
+    StateStore::default().apply(position(6), &check_digests(taken)).unwrap();
 }
 
 #[test]

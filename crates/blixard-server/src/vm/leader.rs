@@ -43,12 +43,8 @@ mod tests {
                 bench.deployed("web", memory_mib);
             }
             bench.log.led_by(Some(leader), 2).await;
-            tokio::time::timeout(
-                INTERVAL * 3 / 2,
-                crate::leader::duties::run(bench.server.clone(), vec![duty(keep)]),
-            )
-            .await
-            .unwrap_err();
+            let driver = crate::leader::duties::run(bench.server.clone(), vec![duty(keep)]);
+            tokio::time::timeout(INTERVAL * 3 / 2, driver).await.unwrap_err();
             let command = Command::ForgetGenerations { keep: keep as u64 };
             assert_eq!(bench.elsewhere.commands().contains(&command), proposes, "{leader} {keep}");
         }

@@ -278,31 +278,31 @@ mod tests {
     use std::time::Duration;
 
     use blixard_api::hint::hint_of;
-    use blixard_api::v1::console_service_client::ConsoleServiceClient;
     use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
     use blixard_api::v1::{LogLineKind, StateDirRequest, StateDirResponse};
-    use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::transport::{Channel, Endpoint};
+    use tonic::service::Routes;
+    use tonic::transport::Endpoint;
 
     use super::*;
     use crate::fencing::leader::tests::bench::{Bench, HOST, OPEN};
+    use crate::tests::{FixedChannel, serve};
 
-    /// Unreachable hosts.
-    struct Dead;
+    fn with_dead_hosts(bench: &Bench) -> VmApi {
+        // Nothing listens on this port.
+        let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
+        VmApi { server: bench.server.clone(), hosts: Arc::new(FixedChannel(Ok(channel))) }
+    }
 
-    #[async_trait::async_trait]
-    impl ConsoleAccess for Dead {
-        async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
-            // Nothing listens on this port.
-            let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-            Ok(ConsoleServiceClient::new(channel))
-        }
+    fn lost_console() -> ResponseStream<LogLine> {
+        let mut lost = Status::unavailable("the console is lost");
+        lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
+        Box::pin(futures_util::stream::iter([Err(lost)]))
     }
 
     #[tokio::test]
     async fn unreachable_console_error_names_host() {
         let bench = Bench::elected(None);
-        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
+        let api = with_dead_hosts(&bench);
         let asked = api.console_on(NodeId(HOST), "db".parse().unwrap(), LogsRequest::default());
         let Err(status) = asked.await else { panic!("got a console from an unreachable host") };
         let (text, hint) = (status.message(), hint_of(&status).unwrap());
@@ -315,7 +315,7 @@ mod tests {
     async fn follow_reports_move_to_new_host() {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
-        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
+        let api = with_dead_hosts(&bench);
         // The journal's last line arrives late, and the stream then stays open.
         let (journal, texts) = tokio::sync::mpsc::channel(1);
         let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(texts));
@@ -337,14 +337,11 @@ mod tests {
     async fn follow_waits_for_failover_with_timeout() {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
-        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
+        let api = with_dead_hosts(&bench);
         let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let follow = |host: u64| {
-            let mut lost = Status::unavailable("the console is lost");
-            lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
-            let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
             let (api, vm, request) = (api.clone(), vm.clone(), request.clone());
-            answers(8, move |outgoing| api.follow(vm, NodeId(host), console, request, outgoing))
+            answers(8, move |outgoing| api.follow(vm, NodeId(host), lost_console(), request, outgoing))
         };
         let mut lines = follow(HOST);
         for text in [
@@ -363,49 +360,32 @@ mod tests {
         assert_eq!(lines.next().await.unwrap().unwrap_err().message(), "the console is lost");
     }
 
-    /// A host whose daemon has restarted.
-    struct Restarted(Channel);
-
-    #[async_trait::async_trait]
-    impl ConsoleAccess for Restarted {
-        async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
-            Ok(ConsoleServiceClient::new(self.0.clone()))
-        }
-    }
-
     struct Console;
 
     #[tonic::async_trait]
     impl ConsoleService for Console {
         type LinesStream = ResponseStream<LogLine>;
 
-        async fn lines(&self, _: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
+        async fn lines(&self, _: Request<LogsRequest>) -> Reply<Self::LinesStream> {
             let line = LogLine { at_ms: 2, text: "next line".to_owned(), ..LogLine::default() };
             Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(line)]))))
         }
 
-        async fn state_dir(&self, _: Request<StateDirRequest>) -> Result<Response<StateDirResponse>, Status> {
+        async fn state_dir(&self, _: Request<StateDirRequest>) -> Reply<StateDirResponse> {
             Err(Status::unimplemented("not used by this test"))
         }
     }
 
     #[tokio::test]
     async fn follow_survives_host_daemon_restart() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
-        let serve = tonic::transport::Server::builder().add_service(ConsoleServiceServer::new(Console));
-        let mut serving = tokio::task::JoinSet::new();
-        serving.spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
+        let (channel, _serving) = serve(Routes::new(ConsoleServiceServer::new(Console))).await;
 
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
-        let back = Restarted(Endpoint::from_shared(address).unwrap().connect_lazy());
-        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(back) };
-        let mut lost = Status::unavailable("the console is lost");
-        lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
-        let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
+        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(FixedChannel(Ok(channel))) };
         let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
-        let lines = answers(8, move |outgoing| api.follow(vm, NodeId(OPEN), console, request, outgoing));
+        let lines =
+            answers(8, move |outgoing| api.follow(vm, NodeId(OPEN), lost_console(), request, outgoing));
         let texts: Vec<String> = lines.map(|line| line.unwrap().text).collect().await;
         let waits = "-- n2 is not responding; waiting for it to return or for default/web to move --";
         assert_eq!(texts, [waits, "-- reconnected to n2 --", "next line"]);
@@ -414,7 +394,7 @@ mod tests {
     #[tokio::test]
     async fn follow_ends_when_vm_is_deleted() {
         let bench = Bench::elected(None);
-        let api = VmApi { server: bench.server.clone(), hosts: Arc::new(Dead) };
+        let api = with_dead_hosts(&bench);
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::pending());
         let request = LogsRequest { follow: true, ..LogsRequest::default() };
         let gone: VmId = "gone".parse().unwrap();

@@ -25,23 +25,22 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_convert::encode_envelope;
-    use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
     use blixard_core::model::command::Envelope;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_model::{ClusterId, LogPosition, RequestId, Revision};
+    use blixard_model::{LogPosition, RequestId, Revision};
     use tokio::task::JoinSet;
 
     use super::*;
     use crate::StateStore;
     use crate::fencing::leader::tests::bench::{Bench, HERE, settle};
     use crate::leader::duties;
+    use crate::tests::init_cluster;
 
     /// Applies an entry on a thread without a runtime, where the digest is computed synchronously.
     fn apply(state_store: &StateStore, index: u64) {
-        let command =
-            Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
-        let envelope = Envelope { request: RequestId([1; 16]), at: UnixMillis(5), by: None, command };
+        let envelope =
+            Envelope { request: RequestId([1; 16]), at: UnixMillis(5), by: None, command: init_cluster() };
         let bytes = encode_envelope(&envelope).unwrap();
         let applied = || state_store.apply(LogPosition { term: 1, index }, &bytes);
         std::thread::scope(|scope| scope.spawn(applied).join()).unwrap().unwrap();
@@ -61,8 +60,8 @@ mod tests {
         }
         let StateDigest { revision, machine_version, digest } = state_store.digests().borrow().unwrap();
         assert_eq!(revision, Revision(8));
-        let mut said = bench.elsewhere.commands();
-        said.retain(|command| matches!(command, Command::CheckDigest { .. }));
-        assert_eq!(said, [Command::CheckDigest { revision, digest, machine_version }]);
+        let mut proposed = bench.elsewhere.commands();
+        proposed.retain(|command| matches!(command, Command::CheckDigest { .. }));
+        assert_eq!(proposed, [Command::CheckDigest { revision, digest, machine_version }]);
     }
 }

@@ -316,24 +316,13 @@ mod tests {
 
     use blixard_api::v1::cluster_service_server::ClusterServiceServer;
     use blixard_core::model::Fence;
-    use tokio::net::TcpListener;
-    use tokio::task::JoinSet;
-    use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::transport::{Channel, Endpoint};
+    use tonic::service::Routes;
+    use tonic::transport::Channel;
 
     use super::*;
+    use crate::Server;
     use crate::fencing::leader::tests::bench::{Bench, HERE, HOST};
-    use crate::{PeerChannels, Server};
-
-    /// Returns the same result for every connection attempt.
-    struct FixedChannel(Result<Channel, Status>);
-
-    #[async_trait::async_trait]
-    impl PeerChannels for FixedChannel {
-        async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
-            self.0.clone()
-        }
-    }
+    use crate::tests::{FixedChannel, register, serve};
 
     fn api(bench: &Bench, result: Result<Channel, Status>) -> ClusterApi {
         ClusterApi { server: Server { peers: Arc::new(FixedChannel(result)), ..bench.server.clone() } }
@@ -342,15 +331,10 @@ mod tests {
     #[tokio::test]
     async fn removed_server_gets_confirmation_from_remaining_server() {
         let (leaving, stays) = (Bench::elected(None), Bench::elected(None));
-        let (node, name) = (NodeId(7), "n7".parse().unwrap());
-        leaving.log.append(Command::RegisterNode { node, name, roles: [Role::Server].into() });
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
+        leaving.log.append(register(7, Role::Server));
         let service = ClusterServiceServer::new(ClusterApi { server: stays.server.clone() });
-        let serve = tonic::transport::Server::builder().add_service(service);
-        let mut serving = JoinSet::new();
-        serving.spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
-        let api = api(&leaving, Ok(Endpoint::from_shared(address).unwrap().connect_lazy()));
+        let (channel, _serving) = serve(Routes::new(service)).await;
+        let api = api(&leaving, Ok(channel));
         // After a linearizable read, the remaining server no longer knows the node.
         let request =
             RemoveNodeRequest { request_id: vec![7_u8; 16].into(), node: "gone".to_owned(), wait_ms: 10_000 };

@@ -227,13 +227,13 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_api::v1::cluster_service_server::ClusterServiceServer;
-    use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::Status;
-    use tonic::transport::{Channel, Endpoint};
+    use tonic::service::Routes;
+    use tonic::transport::Channel;
 
     use super::*;
+    use crate::PeerChannels;
     use crate::fencing::leader::tests::bench::{Bench, HOST, OPEN};
-    use crate::{PeerChannels, Server};
+    use crate::tests::serve;
 
     #[tokio::test(start_paused = true)]
     async fn partitioned_server_returns_status_marked_stale() {
@@ -269,8 +269,8 @@ mod tests {
     struct Rejecting;
 
     #[async_trait::async_trait]
-    impl crate::PeerChannels for Rejecting {
-        async fn channel(&self, _: NodeId) -> Result<tonic::transport::Channel, Status> {
+    impl PeerChannels for Rejecting {
+        async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
             Err(Status::unavailable("rejected"))
         }
 
@@ -282,18 +282,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rejected_server_reports_its_removal() {
         let bench = Bench::elected(None);
-        let server = Server { peers: std::sync::Arc::new(Rejecting), ..bench.server.clone() };
+        let server = Server { peers: Arc::new(Rejecting), ..bench.server.clone() };
         let status = ClusterApi { server }.status_of(StatusRequest::default()).await;
         assert_eq!((status.removed, status.stale.as_str(), status.preemption), (true, REMOVED, Some(false)));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_nodes_with_heartbeat_have_last_seen() {
-        let bench = Bench::leading().await;
-        let _pending = bench.ask(3).await;
-        let mut nodes = [2, 3].map(|id| blixard_api::v1::Node { id, ..blixard_api::v1::Node::default() });
-        ClusterApi { server: bench.server.clone() }.add_last_seen(&mut nodes, false).await;
-        assert_eq!(nodes.map(|node| node.last_seen_ms.is_some()), [false, true]);
     }
 
     const LEADER: u64 = 7;
@@ -319,16 +310,12 @@ mod tests {
     async fn follower_gets_last_seen_from_leader() {
         let leader = Bench::elected(None);
         let _pending = leader.ask(HOST).await;
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
         let service = ClusterServiceServer::new(ClusterApi { server: leader.server.clone() });
-        let serve = tonic::transport::Server::builder().add_service(service);
-        let mut serving = tokio::task::JoinSet::new();
-        serving.spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
+        let (channel, _serving) = serve(Routes::new(service)).await;
 
         let follower = Bench::elected(None);
         follower.log.led_by(Some(LEADER), 2).await;
-        let server = Server { peers: Arc::new(Leader(endpoint.connect_lazy())), ..follower.server.clone() };
+        let server = Server { peers: Arc::new(Leader(channel)), ..follower.server.clone() };
         assert_eq!(seen(&server, false).await, [false, true]);
         assert_eq!(seen(&server, true).await, [false, false], "a stale read must not query the leader");
     }

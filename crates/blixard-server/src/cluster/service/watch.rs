@@ -201,18 +201,22 @@ mod tests {
     use super::*;
     use crate::fencing::leader::tests::bench::{Bench, HOST};
 
-    /// The first response to a watch after `revision`, if `cordons` events occur while the server catches up.
-    async fn first_after_catch_up(bench: &Bench, revision: u64, cordons: usize) -> Answer {
+    fn add_events(bench: &Bench, count: usize) {
+        for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(count) {
+            bench
+                .log
+                .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
+        }
+    }
+
+    /// The first response to a watch after `revision`, if this many events occur while the server catches up.
+    async fn first_after_catch_up(bench: &Bench, revision: u64, events: usize) -> Answer {
         let (outgoing, mut received) = mpsc::channel(8);
         let request =
             WatchRequest { after_revision: Some(revision), incarnation: 1, ..WatchRequest::default() };
         let mut watching = Box::pin(run(bench.server.clone(), Caller::unrestricted(), request, outgoing));
         assert!(watching.as_mut().now_or_never().is_none(), "the watch waits for a quorum round");
-        for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(cordons) {
-            bench
-                .log
-                .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
-        }
+        add_events(bench, events);
         bench.elsewhere.end_round(Ok(())).await;
         drop(watching.as_mut().now_or_never());
         received.try_recv().unwrap().answer.unwrap()
@@ -242,11 +246,7 @@ mod tests {
     async fn compacted_response_names_oldest_resumable_revision() {
         let bench = Bench::elected(None);
         // Fill the event buffer, which discards all earlier events.
-        for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(EVENTS_KEPT) {
-            bench
-                .log
-                .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
-        }
+        add_events(&bench, EVENTS_KEPT);
         let kept =
             |state: &ClusterState| (state.events_forgotten.0, state.events.iter().next().unwrap().revision.0);
         let (oldest, first) = bench.server.state.read(kept);
@@ -260,15 +260,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn history_has_gaps_only_before_catching_up() {
         let bench = Bench::elected(None);
-        let overflow = || {
-            for eligibility in
-                [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(EVENTS_KEPT + 2)
-            {
-                bench
-                    .log
-                    .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
-            }
-        };
+        let overflow = || add_events(&bench, EVENTS_KEPT + 2);
         overflow();
         let (outgoing, mut received) = mpsc::channel(2 * EVENTS_KEPT);
         let request = WatchRequest { after_revision: Some(0), with_history: true, ..WatchRequest::default() };

@@ -264,7 +264,7 @@ mod tests {
 
     use super::*;
     use crate::fencing::leader::tests::bench::{Bench, OPEN};
-    use crate::gate::tests::NoHosts;
+    use crate::tests::NoHosts;
 
     static ADMIN: Grants = Grants { admin: true, roles: BTreeMap::new() };
 
@@ -320,10 +320,7 @@ mod tests {
             tokio::join!(follow(&bench.server, &NoHosts, &ADMIN, &vms, &events), bench.pass(150_000));
         ended.unwrap();
         drop(events);
-        let mut sent = Vec::new();
-        while let Some(DeployEvent { event: Some(event) }) = reached.recv().await {
-            sent.push(event);
-        }
+        let sent: Vec<_> = std::iter::from_fn(|| reached.try_recv().ok()?.event).collect();
         let [Event::Stage(starts), Event::Message(silent), Event::Stage(failed), Event::Finished(end)] =
             &sent[..]
         else {
@@ -360,13 +357,10 @@ mod tests {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
         let (events, mut reached) = mpsc::channel(8);
-        let for_long = async {
-            tokio::select! {
-                ended = follow(&bench.server, &NoHosts, &ADMIN, &vms, &events) => panic!("{ended:?}"),
-                () = bench.pass(150_000) => {}
-            }
-        };
-        for_long.await;
+        tokio::select! {
+            ended = follow(&bench.server, &NoHosts, &ADMIN, &vms, &events) => panic!("{ended:?}"),
+            () = bench.pass(150_000) => {}
+        }
         drop(events);
         let Some(DeployEvent { event: Some(Event::Stage(starts)) }) = reached.recv().await else { panic!() };
         assert_eq!(starts.stage(), v1::Stage::Starting);

@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use blixard_core::fencing::state::timings::Profile;
 use blixard_core::model::command::{Command, FenceCommand};
+use blixard_core::model::rejection::Rejection;
 use blixard_core::model::{Presence, Role};
+use blixard_core::ports::consensus::ProposeError;
 use blixard_model::NodeId;
 
 use super::*;
+use crate::tests::register;
 use bench::{Bench, HERE, HOST, OPEN, ProposalResult, heartbeat, settle};
 
 const L: u64 = 6000;
@@ -71,8 +74,7 @@ async fn one_round_serves_all_waiting_heartbeats() {
 async fn large_cluster_collects_heartbeats_between_rounds() {
     let bench = Bench::leading().await;
     for number in 100..500 {
-        let (node, name) = (NodeId(number), format!("n{number}").parse().unwrap());
-        bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
+        bench.log.append(register(number, Role::Host));
     }
     assert_eq!(lease(&bench.granted(HOST).await), Some(L));
     let before = bench.log.rounds_begun();
@@ -221,8 +223,7 @@ async fn leader_stall_resets_heartbeat_timeouts() {
 #[tokio::test(start_paused = true)]
 async fn grants_are_denied_while_node_lost_is_pending() {
     let bench = Bench::leading().await;
-    let (release, held) = tokio::sync::oneshot::channel();
-    bench.log.next_result(ProposalResult::Held(held));
+    let release = bench.log.hold_next();
     bench.pass(W + 2 * TICK).await;
     assert_eq!(bench.log.commands(), [lost(1)]);
     let why = denied(bench.granted(HOST).await);
@@ -232,32 +233,30 @@ async fn grants_are_denied_while_node_lost_is_pending() {
     settle().await;
     let presence = bench.server.state.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);
-    let (_never, held) = tokio::sync::oneshot::channel();
-    bench.log.next_result(ProposalResult::Held(held));
+    let _never = bench.log.hold_next();
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
 }
 
 #[tokio::test(start_paused = true)]
 async fn unknown_outcome_is_retried_with_same_request_id() {
     let bench = Bench::leading().await;
-    bench.log.next_result(ProposalResult::Unknown);
-    bench.log.next_result(ProposalResult::Unknown);
+    bench.log.next_result(ProposalResult::Failed(ProposeError::OutcomeUnknown));
+    bench.log.next_result(ProposalResult::Failed(ProposeError::OutcomeUnknown));
     bench.pass(W + 2 * TICK).await;
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let proposed = bench.log.proposed();
     let requests: std::collections::BTreeSet<_> = proposed.iter().map(|(request, _)| *request).collect();
     assert_eq!((proposed.len(), requests.len()), (3, 1), "{proposed:?}");
-    let (_never, held) = tokio::sync::oneshot::channel();
-    bench.log.next_result(ProposalResult::Held(held));
+    let _never = bench.log.hold_next();
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
 }
 
 #[tokio::test(start_paused = true)]
 async fn proposal_is_retried_after_too_many_calls() {
     let bench = Bench::leading().await;
-    bench.log.next_result(ProposalResult::InsufficientCapacity);
-    bench.log.next_result(ProposalResult::InsufficientCapacity);
+    bench.log.next_result(ProposalResult::Outcome(Err(Rejection::TooManyCalls)));
+    bench.log.next_result(ProposalResult::Outcome(Err(Rejection::TooManyCalls)));
     bench.pass(W + 2 * TICK).await;
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
@@ -276,8 +275,7 @@ async fn node_lost_is_never_forwarded() {
 async fn lost_host_gets_grants_after_node_back() {
     let bench = Bench::leading().await;
     bench.pass(W + 2 * TICK).await;
-    let (release, held) = tokio::sync::oneshot::channel();
-    bench.log.next_result(ProposalResult::Held(held));
+    let release = bench.log.hold_next();
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
     assert_eq!(bench.log.commands(), [lost(1), back(1)]);
     assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });

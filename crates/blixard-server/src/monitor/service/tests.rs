@@ -6,7 +6,6 @@ mod groups;
 mod hosts;
 
 use blixard_api::v1::Problem;
-use blixard_core::access::state::Grants;
 use blixard_core::model::command::{Command, FenceCommand};
 use blixard_core::model::{
     Cause, ClusterState, DeploymentEnd, DeploymentResult, Desired, Failure, HealthStatus, Pause, Presence,
@@ -20,6 +19,7 @@ use tonic::Code;
 
 use super::*;
 use crate::fencing::leader::tests::bench::{Bench, daemon};
+use crate::tests::grants;
 
 const FIRST: GenerationNumber = GenerationNumber(1);
 
@@ -46,14 +46,8 @@ fn run(bench: &Bench, name: &str, host: u64, report: VmReport) {
     bench.log.append(Command::Place { vm: vm.clone(), node, epoch });
     for report in [VmReport::Starting { generation: FIRST }, report] {
         let sequence = bench.server.state.read(|state| state.applied.index);
-        bench.log.append(Command::Report {
-            node,
-            daemon: daemon(host),
-            sequence,
-            vm: vm.clone(),
-            epoch,
-            report,
-        });
+        let vm = vm.clone();
+        bench.log.append(Command::Report { node, daemon: daemon(host), sequence, vm, epoch, report });
     }
 }
 
@@ -65,8 +59,12 @@ fn two_tenants() -> Bench {
 }
 
 fn shop_viewer() -> Caller {
-    let roles = [("shop".parse().unwrap(), TenantRole::Viewer)].into();
-    Caller::unaudited(None, Grants { roles, ..Grants::default() })
+    Caller::unaudited(None, grants("shop", TenantRole::Viewer))
+}
+
+/// The health without measurements and without a leader.
+fn health_of(view: &ClusterView<'_>) -> ClusterHealth {
+    health::health(view, &[].into(), None, ClusterHealthRequest::default())
 }
 
 /// The inputs of a view, which a test may change.
@@ -102,12 +100,10 @@ impl Inputs {
     }
 
     fn problems(&self) -> Vec<String> {
-        let line = |one: &Problem| format!("{:?} {:.40} ({})", one.severity(), one.summary, one.command);
-        health::health(&self.view(), &[].into(), None, ClusterHealthRequest::default())
-            .problems
-            .iter()
-            .map(line)
-            .collect()
+        let line = |problem: &Problem| {
+            format!("{:?} {:.40} ({})", problem.severity(), problem.summary, problem.command)
+        };
+        health_of(&self.view()).problems.iter().map(line).collect()
     }
 
     /// Each node as `NAME:VM,VM`.
@@ -117,7 +113,7 @@ impl Inputs {
             overview::nodes(&self.view(), &self.raft, &self.caller, &request).unwrap().nodes.into_iter();
         let names =
             |vms: Vec<blixard_api::v1::VmSummary>| vms.into_iter().map(|vm| vm.vm).collect::<Vec<_>>();
-        nodes.map(|one| format!("{}:{}", one.node.unwrap().name, names(one.vms).join(","))).collect()
+        nodes.map(|row| format!("{}:{}", row.node.unwrap().name, names(row.vms).join(","))).collect()
     }
 
     fn search(&self, search: &str, node: &str) -> Result<Vec<String>, Code> {
@@ -134,7 +130,7 @@ async fn totals_leave_out_down_hosts() {
     bench.log.append(Command::SetDesired { vm: bench.deployed("shop/old", 64), desired: Desired::Stopped });
     let mut inputs = Inputs::of(&bench);
     let totals = |inputs: &Inputs| {
-        let health = health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest::default());
+        let health = health_of(&inputs.view());
         let memory = health.memory_mib.unwrap();
         [
             health.nodes_down,
@@ -156,12 +152,8 @@ async fn totals_leave_out_down_hosts() {
 async fn problems_are_ordered_by_severity_then_cause() {
     let bench = two_tenants();
     run(&bench, "shop/api", 3, unhealthy("timeout"));
-    run(
-        &bench,
-        "shop/mail",
-        3,
-        VmReport::Failed { generation: FIRST, reason: "exited with status 3".into() },
-    );
+    let failed = VmReport::Failed { generation: FIRST, reason: "exited with status 3".into() };
+    run(&bench, "shop/mail", 3, failed);
     bench.deployed("shop/huge", 5000);
     bench.deployed("shop/about-to-be-placed", 64);
     let mut inputs = Inputs::of(&bench);
@@ -244,21 +236,12 @@ async fn responses_are_bounded_and_report_totals() {
         run(&bench, &format!("app-{number}"), 2 + number % 2, unhealthy(&"é".repeat(400)));
     }
     let inputs = Inputs::of(&bench);
-    let health = health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest::default());
+    let health = health_of(&inputs.view());
     assert_eq!((health.problems.len(), health.problems_total), (50, 60));
-    assert_eq!(
-        health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest { all_problems: true })
-            .problems
-            .len(),
-        60
-    );
-    let second = overview::nodes(
-        &inputs.view(),
-        &inputs.raft,
-        &inputs.caller,
-        &OverviewRequest { offset: 1, limit: 1, ..Default::default() },
-    )
-    .unwrap();
+    let all = health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest { all_problems: true });
+    assert_eq!(all.problems.len(), 60);
+    let request = OverviewRequest { offset: 1, limit: 1, ..Default::default() };
+    let second = overview::nodes(&inputs.view(), &inputs.raft, &inputs.caller, &request).unwrap();
     let [node] = &second.nodes[..] else { panic!("{second:?}") };
     assert_eq!((second.total, node.vms.len(), node.vms_total), (3, 24, 30));
     assert_eq!((node.vms[0].node.as_str(), node.vms[0].reason.chars().count()), ("n3", 321));

@@ -1,19 +1,17 @@
 //! Tests the network map's streams and the checks of `Enable`. Time is paused.
 
-use async_trait::async_trait;
 use blixard_api::hint::hint_of;
 use blixard_api::v1::NetworkMapChange;
-use blixard_api::v1::console_service_client::ConsoleServiceClient;
 use blixard_convert::decode_map_change;
 use blixard_core::network::map::MapChange;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::feed::{CHANGES_QUEUED, MapFeed};
 use super::*;
 use crate::fencing::leader::tests::bench::{Bench, HOST, OPEN, settle};
 use crate::service::ResponseStream;
+use crate::tests::NoHosts;
 
 fn announce(bench: &Bench, node: u64, port: u16) {
     let key = format!("{node:A>42}A=");
@@ -137,18 +135,8 @@ fn split_default_route_is_no_overlap() {
     check_overlap(AddressRange::DEFAULT, &host_with(&["0.0.0.0/1", "128.0.0.0/1"])).unwrap();
 }
 
-/// Hosts that predate the cluster network.
-struct OldHosts;
-
-#[async_trait]
-impl ConsoleAccess for OldHosts {
-    async fn of(&self, _: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
-        std::future::pending().await
-    }
-}
-
 fn api(bench: &Bench) -> NetworkApi {
-    NetworkApi { server: bench.server.clone(), hosts: Arc::new(OldHosts), acme: None }
+    NetworkApi { server: bench.server.clone(), hosts: Arc::new(NoHosts), acme: None }
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,7 +196,7 @@ async fn hung_dns_order_delays_no_other_domain_and_no_challenge_goes_out_without
     with_domains(&bench);
     let server = Server { consensus: bench.log.clone(), ..bench.server.clone() };
     let client = Arc::new(blixard_fakes::ingress::HungAcmeClient::default());
-    let duties = crate::ingress::leader::duties(&(Arc::new(OldHosts) as _), &(client.clone() as _));
+    let duties = crate::ingress::leader::duties(&(Arc::new(NoHosts) as _), &(client.clone() as _));
     let duty = crate::leader::duties::run(server, duties);
     let _ = tokio::time::timeout(Duration::from_secs(1), duty).await;
 

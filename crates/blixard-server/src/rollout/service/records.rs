@@ -96,7 +96,6 @@ pub(crate) fn view(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::access::state::Grants;
     use blixard_core::model::{DeploymentEnd, DeploymentKind, DeploymentResult};
     use blixard_core::time::UnixMillis;
     use blixard_model::Revision;
@@ -104,6 +103,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::tests::grants;
 
     /// Deployments 2 and 3 are in progress, and 4 has ended. 1 is no longer recorded.
     fn state() -> ClusterState {
@@ -140,8 +140,7 @@ mod tests {
     }
 
     fn deployer_of(tenant: &str) -> Caller {
-        let roles = [(tenant.parse().unwrap(), TenantRole::Deployer)].into();
-        Caller::unaudited(None, Grants { roles, ..Grants::default() })
+        Caller::unaudited(None, grants(tenant, TenantRole::Deployer))
     }
 
     #[test]

@@ -6,7 +6,6 @@
 //! docs/design/consensus.md).
 
 mod encodings;
-mod tasks;
 mod version_10;
 mod version_11;
 mod version_9;
@@ -21,10 +20,10 @@ use blixard_core::model::command::{
     NetworkCommand, PlacementCommand, SecretCommand, TakeOver, VmDefinition, VolumeCommand,
 };
 use blixard_core::model::{
-    CachedVm, Desired, Eligibility, EvaluationKey, FlakeCommit, HealthStatus, HostPolicy, LeaderStamp,
-    NamedFlake, NodeFacts, Preemption, Principal, Role, VmReport,
+    CachedVm, Desired, Eligibility, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts,
+    Preemption, Principal, Role, VmReport,
 };
-use blixard_model::definition::{Identity, Network, OnPartition, Port, Protocol, VmKind, Volume, VolumeKind};
+use blixard_model::definition::{OnPartition, VmKind, Volume, VolumeKind};
 use blixard_model::settings::DataSettings;
 use blixard_model::{
     ClosureRef, DaemonId, Definition, DeploymentId, Epoch, GenerationNumber, Incarnation, NodeId, Sha256Hash,
@@ -62,6 +61,10 @@ fn facts() -> NodeFacts {
 }
 
 fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Definition)) -> Command {
+    Command::Deploy(deployment(vm, runner, change))
+}
+
+fn deployment(vm: &str, runner: &str, change: impl FnOnce(&mut Definition)) -> Deploy {
     let mut spec = Definition::minimal(1, 512);
     change(&mut spec);
     let hash = Sha256Hash::of(runner.as_bytes());
@@ -73,7 +76,7 @@ fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Definition)) -> Comma
         nar_size: 9,
     };
     let (drv, system) = (store_path(&format!("{runner}.drv")), "x86_64-linux".to_owned());
-    Command::Deploy(Deploy {
+    Deploy {
         deployment: DeploymentId([7; 16]),
         source: "git+https://example.org/machines".parse().unwrap(),
         named: None,
@@ -82,7 +85,7 @@ fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Definition)) -> Comma
         builder: None,
         base_revision: None,
         rollout: DeployRollout::default(),
-    })
+    }
 }
 
 fn place(vm: &str, node: u64, epoch: u64) -> Command {
@@ -98,15 +101,49 @@ fn eligibility(node: u64, eligibility: Eligibility) -> Command {
     Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })
 }
 
+/// Both servers announce this version.
+fn upgrade(newest: StateMachineVersion) -> Vec<Command> {
+    [1, 2].map(|node| Command::AnnounceVersion { node: NodeId(node), newest }).into()
+}
+
+fn session(node: u64, facts: NodeFacts) -> Command {
+    Command::OpenSession {
+        node: NodeId(node),
+        daemon: daemon(node),
+        boot: "boot".to_owned(),
+        facts: Box::new(facts),
+    }
+}
+
+fn session_at(node: u64, machine_version: StateMachineVersion) -> Command {
+    session(node, NodeFacts { machine_version, ..facts() })
+}
+
+fn apply_policy(json: &str) -> Command {
+    Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(json).unwrap()) })
+}
+
+fn running(generation: u64, health: HealthStatus) -> VmReport {
+    VmReport::Running { generation: GenerationNumber(generation), health }
+}
+
+fn healthy(generation: u64) -> VmReport {
+    running(generation, HealthStatus::Healthy)
+}
+
 /// Two servers that are also hosts, and a node that joins with a token and is removed.
 fn members() -> Vec<Command> {
     let mut log =
         vec![Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: StateMachineVersion(1) }];
     for node in 1..=2 {
-        let (node, name, boot) = (NodeId(node), format!("n{node}").parse().unwrap(), "boot".to_owned());
-        log.push(Command::RegisterNode { node, name, roles: [Role::Server, Role::Host].into() });
-        log.push(Command::AnnounceVersion { node, newest: StateMachineVersion(1) });
-        log.push(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: Box::new(facts()) });
+        let name = format!("n{node}").parse().unwrap();
+        log.push(Command::RegisterNode {
+            node: NodeId(node),
+            name,
+            roles: [Role::Server, Role::Host].into(),
+        });
+        log.push(Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion(1) });
+        log.push(session(node, facts()));
     }
     let held = Revision(6);
     log.extend([1, 2].map(|node| {
@@ -133,9 +170,7 @@ fn members() -> Vec<Command> {
 fn instances() -> Vec<Command> {
     let (generation, vm) = (GenerationNumber(1), |vm: &str| vm.parse().unwrap());
     let failed = |reason: &str| VmReport::Failed { generation, reason: reason.into() };
-    let running = |health| VmReport::Running { generation, health };
-    let (name, image) = ("data".to_owned(), "data.img".to_owned());
-    let data = Volume::new(&name, &image, 100);
+    let data = Volume::new("data", "data.img", 100);
     let keep = |spec: &mut Definition| spec.placement.on_partition = OnPartition::Keep;
     vec![
         deploy("web", "web-1", |_| {}),
@@ -148,12 +183,12 @@ fn instances() -> Vec<Command> {
         place("job", 2, 1),
         place("web", 2, 2),
         report(1, 1, "web", 1, VmReport::Starting { generation }),
-        report(1, 2, "web", 1, running(HealthStatus::Pending)),
-        report(1, 3, "web", 1, running(HealthStatus::Healthy)),
+        report(1, 2, "web", 1, running(1, HealthStatus::Pending)),
+        report(1, 3, "web", 1, healthy(1)),
         report(1, 2, "web", 1, VmReport::Stopped),
         report(2, 1, "job", 1, failed("exit status 1")),
         place("job", 1, 2),
-        report(1, 4, "job", 2, running(HealthStatus::Healthy)),
+        report(1, 4, "job", 2, healthy(1)),
         report(1, 5, "job", 2, VmReport::Succeeded { generation }),
         report(1, 6, "web", 1, failed("panic")),
         place("web", 2, 2),
@@ -199,15 +234,14 @@ fn encoded(json: &serde_json::Value) -> (Definition, blixard_model::settings::Ro
 }
 
 fn unhealthy(generation: u64) -> VmReport {
-    let health = HealthStatus::Unhealthy { reason: "no answer".into() };
-    VmReport::Running { generation: GenerationNumber(generation), health }
+    running(generation, HealthStatus::Unhealthy { reason: "no answer".into() })
 }
 
 /// Drains, lost hosts, a timing change and a recovery.
 fn troubles() -> Vec<Command> {
     let authority = |incarnation| LeaderStamp { incarnation: Incarnation(incarnation), term: 1 };
     let (incarnation, node, timings) = (Incarnation(2), NodeId(1), Profile::Relaxed.timings());
-    let (generation, health) = (GenerationNumber(1), HealthStatus::Healthy);
+    let generation = GenerationNumber(1);
     let fence = [
         FenceCommand::SetLeaseTimings { timings },
         FenceCommand::NodeLost { node, stamp: authority(1) },
@@ -233,7 +267,7 @@ fn troubles() -> Vec<Command> {
         Command::Placement(PlacementCommand::EndRebalance),
         deploy("other", "other-1", |_| {}),
         place("other", 1, 2),
-        report(1, 10, "other", 2, VmReport::Running { generation, health }),
+        report(1, 10, "other", 2, healthy(1)),
         Command::Placement(PlacementCommand::SetStandby {
             vm: other,
             epoch: Epoch(2),
@@ -357,143 +391,4 @@ fn version_1_log_matches_golden_digests() {
     74 fVTsz28HkmnQ Changed
     75 q5pv/bKs1erg Changed
     ");
-}
-
-/// The log of version 1, upgraded early and with the new commands. The last digest covers the whole log.
-#[test]
-fn version_9_forced_stop_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
-    let token = Sha256Hash::of(b"token");
-    let upgrade =
-        vec![announce(1), announce(2), Command::Membership(MembershipCommand::RevokeToken { token })];
-    let kill = vec![Command::KillVm { vm: "other".parse().unwrap() }];
-    let log = [members(), upgrade, instances(), troubles(), kill].concat();
-    let digests = made_of(log);
-    let last: Vec<_> = digests.lines().rev().take(3).collect();
-    insta::assert_snapshot!(last.join("\n"), @"
-    79 /kPEJ/7V7mEZ Changed
-    78 gX4reuTvQNvy Changed
-    77 9mqvp0ifF79m Changed
-    ");
-}
-
-#[test]
-fn version_9_outages_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
-    let facts =
-        Box::new(NodeFacts { machine_version: StateMachineVersion::V9, restart_lease_ms: 9000, ..facts() });
-    let (node, daemon) = (NodeId(1), daemon(1));
-    let upgrade = vec![
-        announce(1),
-        announce(2),
-        Command::OpenSession { node, daemon, boot: "boot".to_owned(), facts },
-        deploy("pinned", "pinned-1", |spec| spec.placement.on_partition = OnPartition::Auto),
-        deploy("twice", "twice-1", |spec| spec.placement.on_partition = OnPartition::Replace),
-        place("pinned", 1, 1),
-        place("twice", 1, 1),
-    ];
-    let outages = [
-        FenceCommand::ExtendLease { node, daemon },
-        FenceCommand::PauseFailover { server: Some(node) },
-        FenceCommand::PauseFailover { server: None },
-        FenceCommand::ResumeFailover { server: None },
-    ];
-    let log = [members(), upgrade, instances(), outages.map(Command::Fence).to_vec(), troubles()].concat();
-    let digests = made_of(log);
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-pkq7nTR+NKCc1FOX+2+94Cg0jxr3/HPvf5Vxhj7dkow=");
-}
-
-#[test]
-fn version_9_rollbacks_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
-    let log = [members(), vec![announce(1), announce(2)], instances(), troubles()].concat();
-    let digests = made_of(log);
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-hc1RXkxniFDj+iE5qOBD5s1qk0P76rtLMhH5FkwVZAA=");
-}
-
-#[test]
-fn version_9_network_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
-    let enable = |range: &str| Command::Network(NetworkCommand::Enable { range: range.parse().unwrap() });
-    let networked = |vm: &str, publish| {
-        deploy(vm, vm, |spec| {
-            (spec.identity, spec.network) = (Some(Identity::default()), Some(Network::default()));
-            spec.ports.insert("http".to_owned(), Port::new(80, publish, Protocol::Tcp));
-        })
-    };
-    let (node, key) = (NodeId(1), format!("{}=", "A".repeat(43)));
-    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V9, ..facts() });
-    let network = vec![
-        announce(1),
-        announce(2),
-        Command::OpenSession { node, daemon: daemon(1), boot: "boot".to_owned(), facts },
-        networked("early", None),
-        networked("site", Some(8080)),
-        enable("10.213.0.0/16"),
-        Command::Network(NetworkCommand::AnnounceTunnel { node, key, port: 7441 }),
-        networked("site", Some(8080)),
-        networked("twin", Some(8080)),
-        networked("shell", Some(22)),
-        enable("172.20.0.0/24"),
-        place("early", 1, 1),
-        enable("10.213.0.0/16"),
-    ];
-    let digests = made_of([members(), network, instances(), troubles()].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-SVRV2jNK78v/ABQW8Tv3mB5/LfSCBQx5qKGWmEcEzUE=");
-}
-
-#[test]
-fn version_9_secrets_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
-    let adopt = |byte| Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([byte; 32]) });
-    let id = || "key".parse().unwrap();
-    let set = |text: &str| Command::Secret(SecretCommand::Set { id: id(), ciphertext: text.to_owned() });
-    let delete = || Command::Secret(SecretCommand::Delete { id: id() });
-    let user =
-        || deploy("vault", "vault", |spec| (spec.secrets, spec.host_key) = (vec!["key".to_owned()], true));
-    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V9, ..facts() });
-    let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
-    let key = vec![adopt(1), announce(1), announce(2), session, set("AAAA"), adopt(2), adopt(3)];
-    let unused = vec![user(), delete(), set("AAAA"), delete(), set("AAAA")];
-    let used = vec![user(), place("vault", 1, 1), set("AAAA"), set("BBBB"), delete()];
-    let digests = made_of([members(), key, unused, used, instances(), troubles()].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-xDNs5YS9/Nkdndq9dj8A/nxzt41ZQxHaUhz2voHnm40=");
-}
-
-#[test]
-fn version_9_access_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V9 };
-    let apply =
-        |json| Command::Access(AccessCommand::ApplyPolicy { policy: Policy::parse(json).unwrap().into() });
-    let policy = r#"{
-        "tenants": { "shop": { "quota": { "vms": 2, "memoryMib": "1GiB" }, "allow": { "ports": [80] } } },
-        "users": { "ci": { "roles": { "shop": "deployer" }, "logins": ["ci@n1"], "rateLimit": { "burst": 9 } } }
-    }"#;
-    let (user, hash) = ("ci".parse().unwrap(), |byte| Sha256Hash([byte; 32]));
-    let token = |byte| AccessCommand::CreateToken { hash: hash(byte), user, ttl_ms: 9, note: "n".to_owned() };
-    let named = |vm| {
-        let Command::Deploy(deploy) = deploy(vm, "named", |_| {}) else { panic!() };
-        let commit = Some(FlakeCommit { rev: "a".repeat(40), time: 5, count: Some(3) });
-        Command::Deploy(Deploy {
-            named: Some(NamedFlake { name: "infra".parse().unwrap(), commit }),
-            ..deploy
-        })
-    };
-    let id = || "shop/key".parse().unwrap();
-    let secrets = [
-        SecretCommand::AdoptKey { fingerprint: hash(1) },
-        SecretCommand::Set { id: id(), ciphertext: "AAAA".to_owned() },
-        SecretCommand::Delete { id: id() },
-    ];
-    let mut setup = [members(), vec![apply(policy), announce(1), announce(2), apply(policy)]].concat();
-    setup.extend([token(1), token(2)].map(Command::Access).into_iter().chain(secrets.map(Command::Secret)));
-    setup.extend([deploy("blog/web", "a", |_| {}), deploy("shop/old", "a", |_| {})]);
-    let preempts = deploy("shop/web", "a", |spec| spec.placement.preempts = true);
-    let revoke = Command::Access(AccessCommand::RevokeToken { hash: hash(1) });
-    let as_ci =
-        vec![named("shop/web"), named("shop/third"), named("blog/web"), preempts, apply("{}"), revoke];
-    let root = Principal::User { node: NodeId(1), uid: 0 };
-    let rest = by(root, [instances(), vec![apply("{}")], troubles()].concat());
-    let digests = made_by([by(root, setup), by(Principal::Named { user }, as_ci), rest].concat());
-    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-f2vhA7p/9aS2u1MNkYuyNpWWSvxS84pHwNZb5u/QzyE=");
 }

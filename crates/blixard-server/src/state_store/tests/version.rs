@@ -26,19 +26,9 @@ fn log(founded: u32, newest: u32) -> Vec<Vec<u8>> {
     let commands = [
         Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: StateMachineVersion(founded) },
         Command::RegisterNode { node, name, roles },
-        Command::DeleteVm {
-            vm: "web".parse().unwrap(),
-            files: Files::Keep,
-            source: None,
-            base_revision: None,
-        },
+        delete("web"),
         Command::AnnounceVersion { node, newest: StateMachineVersion(newest) },
-        Command::DeleteVm {
-            vm: "db".parse().unwrap(),
-            files: Files::Keep,
-            source: None,
-            base_revision: None,
-        },
+        delete("db"),
     ];
     (1..).zip(commands).map(|(index, command)| encode(index, command)).collect()
 }

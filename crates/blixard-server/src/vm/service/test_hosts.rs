@@ -9,13 +9,13 @@ use blixard_api::v1::console_service_server::{ConsoleService, ConsoleServiceServ
 use blixard_api::v1::{LogLine, LogsRequest, StateDirRequest, StateDirResponse};
 use blixard_model::NodeId;
 use futures_util::{StreamExt as _, stream};
-use tokio::task::JoinSet;
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::service::Routes;
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::{ConsoleAccess, Reply, ResponseStream, VmApi};
 use crate::fencing::leader::tests::bench::Bench;
+use crate::tests::{Serving, serve};
 
 /// The time of the one new line that a followed console produces.
 pub(super) const LIVE_MS: u64 = 99;
@@ -24,18 +24,16 @@ pub(super) const LIVE_MS: u64 = 99;
 #[derive(Default)]
 pub(super) struct TestHosts {
     channels: BTreeMap<NodeId, Channel>,
-    servers: JoinSet<Result<(), tonic::transport::Error>>,
+    servers: Vec<Serving>,
 }
 
 impl TestHosts {
     /// Adds a host that has one console line at each of these times.
     pub(super) async fn with(mut self, node: u64, times_ms: &[u64]) -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
-        let service = ConsoleServiceServer::new(Console(times_ms.to_vec()));
-        let server = tonic::transport::Server::builder().add_service(service);
-        self.servers.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        self.channels.insert(NodeId(node), endpoint.connect_lazy());
+        let (channel, serving) =
+            serve(Routes::new(ConsoleServiceServer::new(Console(times_ms.to_vec())))).await;
+        self.servers.push(serving);
+        self.channels.insert(NodeId(node), channel);
         self
     }
 

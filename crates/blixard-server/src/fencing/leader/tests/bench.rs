@@ -7,28 +7,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use blixard_convert::{decode_envelope, encode_envelope, encode_outcome};
-use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
-use blixard_core::model::command::{Command, Deploy, DeployRollout, Envelope, TakeOver, VmDefinition};
+use blixard_core::model::Role;
+use blixard_core::model::command::{Command, Envelope, Outcome};
 use blixard_core::model::rejection::Rejection;
-use blixard_core::model::{HostPolicy, NodeFacts, Role};
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus, ReplicatedMachine};
 use blixard_core::ports::members::{MemberProgress, Membership, MembershipError, StorageUse};
 use blixard_core::ports::{BoxStream, Clock, Entropy};
 use blixard_core::time::UnixMillis;
-use blixard_model::{
-    ClosureRef, ClusterId, DaemonId, Definition, DeploymentId, Epoch, LogPosition, NodeId, RequestId,
-    Sha256Hash, StorePath, VmId,
-};
+use blixard_model::{DaemonId, Definition, Epoch, LogPosition, NodeId, RequestId, VmId};
 use blixard_pki::KeyFiles;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tonic::Status;
-use tonic::transport::Channel;
 
 use self::clock::TestClock;
 use super::*;
-use crate::{Disk, Keyring, PeerChannels, StateStore};
+use crate::tests::{FixedChannel, deployment, facts, init_cluster, register};
+use crate::{Disk, Keyring, StateStore};
 
 /// The server that runs the lease manager.
 pub(crate) const HERE: NodeId = NodeId(1);
@@ -67,14 +62,11 @@ impl Bench {
     pub(crate) fn elected(timings: Option<LeaseTimings>) -> Self {
         let state_store = Arc::new(StateStore::default());
         let (log, elsewhere) = (Log::new(&state_store), Log::new(&Arc::new(StateStore::default())));
-        log.append(Command::InitCluster {
-            cluster: ClusterId([1; 16]),
-            machine_version: SUPPORTED_VERSIONS.newest,
-        });
+        log.append(init_cluster());
         let registered = [(1, Role::Server), (OPEN, Role::Host), (HOST, Role::Host)];
         for (node, role) in registered {
-            let (node, name) = (NodeId(node), format!("n{node}").parse().unwrap());
-            log.append(Command::RegisterNode { node, name, roles: [role].into() });
+            log.append(register(node, role));
+            let node = NodeId(node);
             let boot = "boot".to_owned();
             log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: Box::new(facts()) });
         }
@@ -89,13 +81,13 @@ impl Bench {
             consensus: elsewhere.clone(),
             log: log.clone(),
             membership: members.clone(),
-            peers: Arc::new(Absent),
+            peers: Arc::new(FixedChannel::unreachable()),
             leases,
             duty_failures: crate::DutyFailures::default(),
             old_servers: crate::OldServers::default(),
             keyring: Arc::new(Keyring::open(KeyFiles::below(keys.path())).unwrap()),
             address: None,
-            disk: Arc::new(Absent),
+            disk: Arc::new(FullDisk),
             clock: clock.clone(),
             entropy: Arc::new(Counter::default()),
             builder: None,
@@ -131,23 +123,11 @@ impl Bench {
         routes: blixard_model::settings::Routes,
     ) -> VmId {
         let vm: VmId = name.parse().unwrap();
-        let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
-        let (nar_hash, closure_digest) = (Sha256Hash([0; 32]), Sha256Hash([0; 32]));
-        let closure = ClosureRef { root: root.clone(), nar_hash, closure_digest, path_count: 1, nar_size: 1 };
-        let system = "x86_64-linux".to_owned();
-        self.log.append(Command::Deploy(Deploy {
-            deployment: DeploymentId([7; 16]),
-            source: "path:/infra".parse().unwrap(),
-            named: None,
-            take_over: TakeOver::Refuse,
-            vms: vec![VmDefinition { vm: vm.clone(), drv: root, system, closure, spec }],
-            builder: None,
-            base_revision: None,
-            rollout: DeployRollout {
-                routes: (!routes.is_empty()).then(|| (vm.clone(), routes)).into_iter().collect(),
-                ..DeployRollout::default()
-            },
-        }));
+        let mut deploy = deployment(name, spec);
+        if !routes.is_empty() {
+            deploy.rollout.routes.insert(vm.clone(), routes);
+        }
+        self.log.append(Command::Deploy(deploy));
         vm
     }
 
@@ -176,10 +156,8 @@ impl Bench {
         for _ in 0..ms / STEP {
             let begun = self.log.rounds_begun();
             self.pass_without_quorum(STEP).await;
-            if self
-                .log
-                .inner(|inner| inner.rounds_begun > begun && inner.confirmed == Some(inner.raft_status.term))
-            {
+            let is_confirmed = self.log.inner(|inner| inner.confirmed == Some(inner.raft_status.term));
+            if is_confirmed && self.log.rounds_begun() > begun {
                 self.log.end_round(Ok(())).await;
             }
         }
@@ -219,37 +197,16 @@ pub(crate) fn daemon(node: u64) -> DaemonId {
 }
 
 pub(crate) fn heartbeat(node: u64) -> Heartbeat {
-    let (holds, fenced_by, running) = (None, None, Vec::new());
     Heartbeat {
         node: NodeId(node),
         boot: "boot".to_owned(),
         daemon: daemon(node),
         n: 1,
-        running,
-        holds,
-        fenced_by,
+        running: Vec::new(),
+        holds: None,
+        fenced_by: None,
         stopping: false,
         voids_earlier: false,
-    }
-}
-
-fn facts() -> NodeFacts {
-    NodeFacts {
-        cpus: 4,
-        memory_mib: 1000,
-        system: "x86_64-linux".to_owned(),
-        kvm: false,
-        kernel: "6.12".to_owned(),
-        version: "0.1.0".to_owned(),
-        disk_mib: None,
-        hypervisors: [].into(),
-        shared: std::collections::BTreeMap::new(),
-        machine_version: SUPPORTED_VERSIONS.newest,
-        restart_lease_ms: 0,
-        cpu: "cpu".to_owned(),
-        has_ceph: false,
-        nix_version: String::new(),
-        policy: HostPolicy::default(),
     }
 }
 
@@ -257,10 +214,10 @@ fn facts() -> NodeFacts {
 pub(crate) enum ProposalResult {
     /// Applied when the test releases it.
     Held(oneshot::Receiver<()>),
-    /// Not appended, with an unknown outcome.
-    Unknown,
-    /// Appended, and rejected with `TooManyCalls`.
-    InsufficientCapacity,
+    /// Not appended.
+    Failed(ProposeError),
+    /// Appended with this outcome, and not applied to the state.
+    Outcome(Result<Outcome, Rejection>),
 }
 
 /// A single-server log that initially leads term 1.
@@ -348,6 +305,13 @@ impl Log {
         self.inner(|inner| inner.results.push_back(scripted));
     }
 
+    /// Holds the next proposal until the returned sender releases it.
+    pub(crate) fn hold_next(&self) -> oneshot::Sender<()> {
+        let (release, held) = oneshot::channel();
+        self.next_result(ProposalResult::Held(held));
+        release
+    }
+
     pub(crate) fn proposed(&self) -> Vec<(RequestId, Command)> {
         self.inner(|inner| inner.proposed.clone())
     }
@@ -369,9 +333,9 @@ impl Consensus for Log {
         match scripted {
             None => {}
             Some(ProposalResult::Held(until)) => until.await.unwrap(),
-            Some(ProposalResult::Unknown) => return Err(ProposeError::OutcomeUnknown),
-            Some(ProposalResult::InsufficientCapacity) => {
-                let outcome = encode_outcome(&Err(Rejection::TooManyCalls)).unwrap();
+            Some(ProposalResult::Failed(error)) => return Err(error),
+            Some(ProposalResult::Outcome(outcome)) => {
+                let outcome = encode_outcome(&outcome).unwrap();
                 return Ok(Applied { outcome, position: LogPosition { term: 1, index: 1 } });
             }
         }
@@ -422,37 +386,31 @@ impl Members {
     }
 }
 
-type Changed<'a> = BoxFuture<'a, Result<(), MembershipError>>;
-
-fn done() -> Changed<'static> {
-    Box::pin(std::future::ready(Ok(())))
-}
-
 #[async_trait]
 impl Membership for Members {
     async fn form(&self) -> Result<(), MembershipError> {
-        done().await
+        Ok(())
     }
 
     async fn add_learner(&self, _: NodeId, _: String, _: String) -> Result<(), MembershipError> {
-        done().await
+        Ok(())
     }
 
     async fn caught_up(&self, _: NodeId, _: u64) -> Result<(), MembershipError> {
-        done().await
+        Ok(())
     }
 
     async fn set_voters(&self, _: std::collections::BTreeSet<NodeId>) -> Result<(), MembershipError> {
-        done().await
+        Ok(())
     }
 
     async fn remove(&self, _: NodeId) -> Result<(), MembershipError> {
-        done().await
+        Ok(())
     }
 
     async fn transfer_leadership(&self, to: NodeId) -> Result<(), MembershipError> {
         self.0.lock().push(to);
-        done().await
+        Ok(())
     }
 
     fn progress(&self) -> Option<Vec<MemberProgress>> {
@@ -464,17 +422,9 @@ impl Membership for Members {
     }
 }
 
-/// Unreachable peers and a full disk.
-struct Absent;
+struct FullDisk;
 
-#[async_trait]
-impl PeerChannels for Absent {
-    async fn channel(&self, _: NodeId) -> Result<Channel, Status> {
-        Err(Status::unavailable("unreachable"))
-    }
-}
-
-impl Disk for Absent {
+impl Disk for FullDisk {
     fn free_bytes(&self) -> u64 {
         0
     }

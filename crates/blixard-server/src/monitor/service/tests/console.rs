@@ -2,6 +2,7 @@
 
 use blixard_api::v1::vm_service_server::VmService as _;
 use blixard_api::v1::{ExplainVmRequest, GetVmRequest, ListVmsRequest};
+use blixard_core::access::state::Grants;
 use blixard_core::vm::state::exit::CONSOLE_TAIL;
 
 use super::*;
@@ -26,7 +27,7 @@ async fn responses(bench: &Bench, caller: Caller) -> [String; 6] {
         format!("{listed:?}"),
         format!("{:?}", events::recent(&inputs.state, &inputs.caller, &RecentEventsRequest::default())),
         format!("{explained:?}"),
-        format!("{:?}", health::health(&inputs.view(), &[].into(), None, ClusterHealthRequest::default())),
+        format!("{:?}", health_of(&inputs.view())),
         format!("{:?}", overview::vms(&inputs.view(), &SearchVmsRequest::default())),
     ]
 }

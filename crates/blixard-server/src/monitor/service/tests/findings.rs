@@ -9,7 +9,9 @@ use super::*;
 /// Each problem as `SECONDS SUMMARY (COMMAND)`, with the time for which it must last.
 fn problems(inputs: &Inputs, measured: &Measurements) -> Vec<String> {
     let found = derive(&inputs.view(), measured).findings().into_values().flatten();
-    found.map(|one| format!("{} {} ({})", one.hold_ms / 1000, one.summary, one.command)).collect()
+    found
+        .map(|finding| format!("{} {} ({})", finding.hold_ms / 1000, finding.summary, finding.command))
+        .collect()
 }
 
 #[tokio::test]

@@ -34,8 +34,9 @@ fn found(inputs: &Inputs, search: &str, group: &str) -> Vec<GroupSummary> {
 async fn group_counts_healthy_replicas_on_live_hosts() {
     let mut inputs = replicated();
     let counts = |inputs: &Inputs| {
-        let line =
-            |one: &GroupSummary| format!("{} {}/{} {:?}", one.group, one.healthy, one.replicas, one.urls);
+        let line = |group: &GroupSummary| {
+            format!("{} {}/{} {:?}", group.group, group.healthy, group.replicas, group.urls)
+        };
         found(inputs, "", "").iter().map(line).collect::<Vec<_>>()
     };
     assert_eq!(counts(&inputs), [r#"shop/web 2/3 ["http://shop.example.org"]"#, "blog/app 1/1 []"]);

@@ -9,11 +9,12 @@ use blixard_api::v1::host_monitoring_service_server::{HostMonitoringService, Hos
 use blixard_api::v1::{HostUsageRequest, HostUsageResponse, UsageSample};
 use blixard_core::model::Role;
 use blixard_core::time::BootMillis;
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::service::Routes;
+use tonic::transport::Channel;
 
 use super::*;
 use crate::monitor::liveness::{Liveness, PROBES_MAX, Round};
+use crate::tests::{register, serve};
 
 /// n2 refuses connections. n3 is behind this channel, and never responds without one.
 pub(super) struct Hosts(pub(super) Option<Channel>);
@@ -58,12 +59,8 @@ impl HostMonitoringService for Meter {
 
 #[tokio::test]
 async fn measurements_come_only_from_the_host_of_a_vm() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
-    let server = tonic::transport::Server::builder().add_service(HostMonitoringServiceServer::new(Meter));
-    let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-    let (inputs, hosts) = (Inputs::of(&two_tenants()), Hosts(Some(endpoint.connect_lazy())));
+    let (channel, _serving) = serve(Routes::new(HostMonitoringServiceServer::new(Meter))).await;
+    let (inputs, hosts) = (Inputs::of(&two_tenants()), Hosts(Some(channel)));
     let usage = usage::measure(&hosts, usage::rows(&inputs.view(), &UsageRequest::default()).unwrap()).await;
     let vms: Vec<_> =
         usage.vms.iter().map(|vm| (vm.vm.as_str(), vm.sample.is_some(), vm.volumes.len())).collect();
@@ -93,27 +90,11 @@ async fn failing_or_dead_host_is_a_row_with_an_error() {
 #[tokio::test(start_paused = true)]
 async fn health_without_quorum_names_the_dead_server_within_a_second() {
     let bench = two_tenants();
-    let (node, name) = (NodeId(7), "n7".parse().unwrap());
-    bench.log.append(Command::RegisterNode { node, name, roles: [Role::Server].into() });
+    bench.log.append(register(7, Role::Server));
     bench.log.led_by(None, 2).await;
-    let (api, caller) =
-        (MonitoringApi::new(bench.server.clone(), Arc::new(Hosts(None))), Caller::unrestricted());
-    let both = async {
-        tokio::try_join!(
-            api.read(caller.clone(), |view| Ok(health::health(
-                view,
-                &[].into(),
-                None,
-                ClusterHealthRequest::default()
-            ))),
-            api.read(caller.clone(), |view| Ok(health::health(
-                view,
-                &[].into(),
-                None,
-                ClusterHealthRequest::default()
-            )))
-        )
-    };
+    let api = MonitoringApi::new(bench.server.clone(), Arc::new(Hosts(None)));
+    let read = || api.read(Caller::unrestricted(), |view| Ok(health_of(view)));
+    let both = async { tokio::try_join!(read(), read()) };
     let (health, _) = tokio::time::timeout(Duration::from_millis(1100), both).await.unwrap().unwrap();
     let summaries: Vec<_> = health.problems.iter().map(|problem| problem.summary.as_str()).collect();
     assert!(summaries[0].starts_with("no quorum: the cluster has no leader; start n7"), "{summaries:?}");

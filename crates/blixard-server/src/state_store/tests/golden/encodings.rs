@@ -3,23 +3,22 @@
 //! The texts are spelled out, so that a change to the codec fails these tests.
 
 use blixard_core::data::state::OperationPhase;
-use blixard_core::model::command::{DataCommand, DataReport, MoveRequest, OperationRequest, PhaseStatus};
-use blixard_model::OperationId;
+use blixard_core::model::command::{DataCommand, MoveRequest, OperationRequest, PhaseStatus};
 use serde_json::{Value, json};
 
+use super::version_10::phase;
 use super::*;
 
 /// Applies a log on two hosts with different CPUs, and returns a hash of all digests. Every entry must be accepted.
 fn digest_at(version: u32, log: Vec<Command>) -> Sha256Hash {
     let newest = StateMachineVersion(version);
-    let mut setup = members();
-    setup.extend([1, 2].map(|node| Command::AnnounceVersion { node: NodeId(node), newest }));
+    let mut setup = [members(), upgrade(newest)].concat();
     setup.extend([1, 2].map(|node| {
-        let mut facts = Box::new(NodeFacts { machine_version: newest, cpu: format!("cpu{node}"), ..facts() });
+        let mut facts = NodeFacts { machine_version: newest, cpu: format!("cpu{node}"), ..facts() };
         let sharing = json!({ "virtiofs": true, "directories": { "/srv": "write" } });
         facts.policy.sharing = serde_json::from_value(sharing).unwrap();
         facts.policy.labels.insert("blixard/lan.home".to_owned(), "eth0".to_owned());
-        Command::OpenSession { node: NodeId(node), daemon: daemon(node), boot: "boot".to_owned(), facts }
+        session(node, facts)
     }));
     let count = log.len();
     let digests = made_of([setup, log].concat());
@@ -33,7 +32,7 @@ fn written(name: &str, runner: &str, mut json: Value) -> Deploy {
     json["schema"] = json!(1);
     json["resources"] = json!({ "vcpus": 1, "memoryMib": 100 });
     let (spec, rollout, settings) = encoded(&json);
-    let Command::Deploy(mut command) = deploy(name, runner, |stored| *stored = spec) else { panic!() };
+    let mut command = deployment(name, runner, |stored| *stored = spec);
     command.rollout.data.settings.insert(name.parse().unwrap(), settings);
     if !rollout.routes.is_empty() {
         command.rollout.routes.insert(name.parse().unwrap(), rollout.routes);
@@ -41,9 +40,8 @@ fn written(name: &str, runner: &str, mut json: Value) -> Deploy {
     command
 }
 
-fn running(json: Value) -> Vec<Command> {
-    let healthy = VmReport::Running { generation: GenerationNumber(1), health: HealthStatus::Healthy };
-    vec![Command::Deploy(written("db", "a", json)), place("db", 1, 1), report(1, 1, "db", 1, healthy)]
+fn started(json: Value) -> Vec<Command> {
+    vec![Command::Deploy(written("db", "a", json)), place("db", 1, 1), report(1, 1, "db", 1, healthy(1))]
 }
 
 /// Three attempts. A portable guest falls back from a live move to a restart, and then to an offline move.
@@ -51,14 +49,11 @@ fn moves(labels: &Value) -> Vec<Command> {
     let request = OperationRequest::Move(MoveRequest { to: NodeId(2), live: None, is_drain: false });
     let begin = || Command::Data(DataCommand::Begin { vm: "db".parse().unwrap(), request: request.clone() });
     let fail = |operation, reason: &str| {
-        let status = PhaseStatus::Failed(reason.into());
-        let report =
-            DataReport::Phase { operation: OperationId(operation), phase: OperationPhase::Preparing, status };
-        Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1), report })
+        phase(1, operation, OperationPhase::Preparing, PhaseStatus::Failed(reason.into()))
     };
     let volumes = json!([{ "name": "data", "image": "data.img", "sizeMib": 100 }]);
     let mut log =
-        running(json!({ "liveMigration": true, "canShutdown": true, "volumes": volumes, "labels": labels }));
+        started(json!({ "liveMigration": true, "canShutdown": true, "volumes": volumes, "labels": labels }));
     log.extend([
         begin(),
         fail(
@@ -88,7 +83,7 @@ fn rehearsal_of_a_state_share_matches_golden_digests() {
         "labels": { "blixard/boot.part": "a:b", "team": "shop" },
         "shares": [{ "tag": "pages", "source": "/srv", "protocol": "virtiofs", "socket": "a.sock", "state": true }],
     });
-    let mut log = running(json.clone());
+    let mut log = started(json.clone());
     log.push(Command::Rehearse(written("db", "b", json)));
     insta::assert_snapshot!(digest_at(11, log), @"sha256-sbhtuz8TzCEnQa0/pEWGouV8d3nqc3w8RFI/EneU9YQ=");
 }
@@ -96,11 +91,8 @@ fn rehearsal_of_a_state_share_matches_golden_digests() {
 #[test]
 fn route_with_a_sign_in_matches_golden_digests() {
     let site = |name, port: Value| {
-        Command::Deploy(written(
-            name,
-            name,
-            json!({ "identity": {}, "network": {}, "ports": { "http": port } }),
-        ))
+        let json = json!({ "identity": {}, "network": {}, "ports": { "http": port } });
+        Command::Deploy(written(name, name, json))
     };
     let auth = json!({ "vm": "sso", "path": "/check", "headers": ["Remote-User"], "except": ["/ping"] });
     let log = vec![
@@ -118,10 +110,9 @@ fn rollback_of_a_guard_and_a_name_matches_golden_digests() {
     let site = |clients: &[&str]| json!({ "identity": {}, "network": {}, "ports": { "a": { "port": 80, "domains": ["a.test"], "allowClients": clients } } });
     let mut renamed = written("pg", "b", site(&["10.0.0.0/8"]));
     renamed.rollout.data.renames.insert("pg".parse().unwrap(), "db".parse().unwrap());
-    let healthy = VmReport::Running { generation: GenerationNumber(2), health: HealthStatus::Healthy };
     let mut log = vec![Command::Network(NetworkCommand::Enable { range: "10.213.0.0/16".parse().unwrap() })];
-    log.extend(running(site(&[])));
-    log.extend([Command::Deploy(renamed), place("pg", 1, 1), report(1, 2, "pg", 1, healthy)]);
+    log.extend(started(site(&[])));
+    log.extend([Command::Deploy(renamed), place("pg", 1, 1), report(1, 2, "pg", 1, healthy(2))]);
     log.extend([Advance, Rollback { to: None }].map(Command::Rollout));
     insta::assert_snapshot!(digest_at(12, log), @"sha256-LuIuk5w8SzMUPbGSB2j3Rge0b8t2x5GhjiQS4zcUj2k=");
 }

@@ -2,17 +2,14 @@
 
 use blixard_core::data::state::OperationPhase;
 use blixard_core::model::Diagnosis;
-use blixard_core::model::command::{
-    DataChoice, DataCommand, DataReport, OperationRequest, PhaseResult, PhaseStatus,
-};
-use blixard_model::OperationId;
+use blixard_core::model::command::{DataChoice, DataCommand, OperationRequest};
 
 use super::version_9::flake;
+use super::version_10::done;
 use super::*;
 
 #[test]
 fn version_11_log_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V11 };
     let generation = GenerationNumber(1);
     let troubled = Diagnosis {
         open_ports: [80].into(),
@@ -25,11 +22,11 @@ fn version_11_log_matches_golden_digests() {
     };
     let reports = [
         VmReport::Diagnosed { generation, diagnosis: troubled.into() },
-        VmReport::Running { generation, health: HealthStatus::Healthy },
+        healthy(1),
         VmReport::Diagnosed { generation, diagnosis: Box::default() },
     ];
-    let mut log = members();
-    log.extend([announce(1), announce(2), flake("a", 2), place("store", 1, 1)]);
+    let mut log = [members(), upgrade(StateMachineVersion::V11)].concat();
+    log.extend([flake("a", 2), place("store", 1, 1)]);
     log.extend((1..).zip(reports).map(|(sequence, news)| report(1, sequence, "store", 1, news)));
     insta::assert_snapshot!(Sha256Hash::of(made_of(log).as_bytes()), @"sha256-Ydd5mulCjv2GuVHgFEOZl3yHr3HeHfqdum9co0jr3RE=");
 }
@@ -37,8 +34,7 @@ fn version_11_log_matches_golden_digests() {
 /// A guest on a LAN, with an image in place and a state share, switches, fails, and switches back.
 #[test]
 fn version_11_switch_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V11 };
-    let mut facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V11, ..facts() });
+    let mut facts = NodeFacts { machine_version: StateMachineVersion::V11, ..facts() };
     facts.policy.sharing =
         serde_json::from_str(r#"{"virtiofs": true, "directories": {"/tank/": "write"}}"#).unwrap();
     facts.policy.labels.insert("blixard/lan.home".to_owned(), "eth0".to_owned());
@@ -48,29 +44,18 @@ fn version_11_switch_matches_golden_digests() {
         "volumes": [{"name": "disk", "image": "/tank/disk.img", "sizeMib": 10}],
         "shares": [{"tag": "pages", "source": "pages", "protocol": "9p"}],
     });
-    let app = |runner| {
-        deploy("app", runner, |spec| {
-            *spec = encoded(&written).0;
-        })
-    };
-    let running = |number, health| VmReport::Running { generation: GenerationNumber(number), health };
+    let app = |runner| deploy("app", runner, |spec| *spec = encoded(&written).0);
     let begun = |number| VmReport::Preparing { generation: GenerationNumber(number), last_error: None };
-    let mut log = members();
+    let mut log = [members(), upgrade(StateMachineVersion::V11)].concat();
     log.extend([
-        announce(1),
-        announce(2),
-        Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts },
+        session(1, facts),
         app("a"),
         place("app", 1, 1),
-        report(1, 1, "app", 1, running(1, HealthStatus::Healthy)),
+        report(1, 1, "app", 1, healthy(1)),
         app("b"),
     ]);
-    let reports = [
-        begun(2),
-        running(2, HealthStatus::Unhealthy { reason: "broken".into() }),
-        begun(1),
-        running(1, HealthStatus::Healthy),
-    ];
+    let reports =
+        [begun(2), running(2, HealthStatus::Unhealthy { reason: "broken".into() }), begun(1), healthy(1)];
     log.extend((2..).zip(reports).map(|(sequence, news)| report(1, sequence, "app", 1, news)));
     let made = made_of(log);
     assert!(made.lines().rev().take(4).all(|line| line.ends_with("Changed")), "{made}");
@@ -80,61 +65,42 @@ fn version_11_switch_matches_golden_digests() {
 /// An import, a rename, a pinned backup, and a recovery after which a host reports another image.
 #[test]
 fn version_11_data_matches_golden_digests() {
-    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V11 };
-    let facts = Box::new(NodeFacts { machine_version: StateMachineVersion::V11, ..facts() });
-    let session = Command::OpenSession { node: NodeId(1), daemon: daemon(1), boot: "boot".to_owned(), facts };
     let host = |json: &str| {
-        Command::Data(DataCommand::Report {
-            node: NodeId(1),
-            daemon: daemon(1),
-            report: serde_json::from_str(json).unwrap(),
-        })
+        let report = serde_json::from_str(json).unwrap();
+        Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1), report })
     };
     let volumes = r#"[{"name": "data", "image": "data.img", "sizeMib": 100}]"#;
-    let with_data = |name| deploy(name, "a", |spec| spec.disks = serde_json::from_str(volumes).unwrap());
-    let Command::Deploy(mut rename) = with_data("pg") else { panic!() };
+    let with_data = |name| deployment(name, "a", |spec| spec.disks = serde_json::from_str(volumes).unwrap());
+    let mut rename = with_data("pg");
     let vm = || "pg".parse().unwrap();
     rename.rollout.data.renames.insert(vm(), "db".parse().unwrap());
     let policy = r#"{"backupRepositories": {"default": {"local": {"url": "/srv", "secret": "key"}}}}"#;
-    let renamed = DataReport::Phase {
-        operation: OperationId(1),
-        phase: OperationPhase::Installing,
-        status: PhaseStatus::Done(PhaseResult::default()),
-    };
     let request = OperationRequest::PinnedBackup { repository: "local".parse().unwrap(), initializes: false };
     let found = r#"{"inventory": [{"volume": "pg:data", "image": {"image": "data.img", "sizeMib": 100, "instance": 9}}]}"#;
     let log = vec![
-        announce(1),
-        announce(2),
-        session.clone(),
-        Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(Policy::parse(policy).unwrap()) }),
+        session_at(1, StateMachineVersion::V11),
+        apply_policy(policy),
         host(r#"{"portable": ["/srv/nfs"]}"#),
         Command::Secret(SecretCommand::AdoptKey { fingerprint: Sha256Hash([1; 32]) }),
         Command::Secret(SecretCommand::Set { id: "key".parse().unwrap(), ciphertext: "AAAA".to_owned() }),
-        with_data("db"),
+        Command::Deploy(with_data("db")),
         place("db", 1, 1),
-        report(
-            1,
-            1,
-            "db",
-            1,
-            VmReport::Running { generation: GenerationNumber(1), health: HealthStatus::Healthy },
-        ),
+        report(1, 1, "db", 1, healthy(1)),
         host(r#"{"imported": "db:data"}"#),
         Command::Deploy(rename),
         report(1, 2, "db", 1, VmReport::Stopped),
-        Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1), report: renamed }),
+        done(1, 1, OperationPhase::Installing),
         Command::Data(DataCommand::Begin { vm: vm(), request }),
         Command::Fence(FenceCommand::BeginIncarnation {
             incarnation: Incarnation(77),
             survivor: Some(NodeId(1)),
         }),
-        session,
+        session_at(1, StateMachineVersion::V11),
         host(found),
         Command::Data(DataCommand::Choose { vm: vm(), choice: DataChoice::Node(NodeId(1)) }),
         Command::Data(DataCommand::ReleaseShares { vm: vm(), to: None }),
     ];
-    insta::assert_snapshot!(made_of([members(), log].concat()), @"
+    insta::assert_snapshot!(made_of([members(), upgrade(StateMachineVersion::V11), log].concat()), @"
     1 0B9DC3WC7LCU Changed
     2 QqdFhol1seyS Changed
     3 ZOMm1SbCW35b Changed
