@@ -101,7 +101,7 @@ impl<'a> ManifestReader<'a> {
 }
 
 fn path(record: &v1::PathRecord) -> Result<StorePath, ConvertError> {
-    super::store_path("basename", &format!("{STORE}{}", record.basename))
+    super::parse("basename", &format!("{STORE}{}", record.basename))
 }
 
 fn convert(
@@ -133,7 +133,7 @@ mod tests {
             nar_size: 7,
             references: references.iter().map(|name| store_path(name)).collect(),
         };
-        let chain = (0..2500).map(|n| record(&format!("p{n:04}"), &[&format!("p{:04}", n + 1)]));
+        let chain = (0..2500).map(|index| record(&format!("p{index:04}"), &[&format!("p{:04}", index + 1)]));
         let end = record("p2500", &["p2500"]);
         Manifest::new(store_path("p0000"), chain.chain([end]).collect()).unwrap()
     }

@@ -1,8 +1,7 @@
 //! Converts operations, snapshots and backups to their client API form, and encodes their records between nodes.
 
 use blixard_core::data::state::{
-    BackupStatus, CopySource, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
-    Snapshot, SnapshotReason,
+    BackupStatus, CopySource, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult, Snapshot,
 };
 use blixard_core::deploy::notes;
 use blixard_core::fencing::assignment::data::DataOrders;
@@ -18,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ConvertError;
+use super::status::{backup_health_to, snapshot_reason_to};
 use crate::v1;
 
 /// Encodes a record for a field that holds JSON.
@@ -31,6 +31,20 @@ pub fn decode_json<T: DeserializeOwned>(field: &'static str, json: &str) -> Resu
     serde_json::from_slice(json.as_bytes()).map_err(|error| ConvertError::of(field, &error))
 }
 
+/// The JSON of a value, or no text for the default.
+pub(super) fn json_to<T: Serialize + Default + PartialEq>(value: &T) -> String {
+    // Serialisation cannot fail, because all map keys are strings.
+    if *value == T::default() { String::new() } else { serde_json::to_string(value).unwrap_or_default() }
+}
+
+/// The reverse of [`json_to`].
+pub(super) fn json_from<T: DeserializeOwned + Default>(
+    field: &'static str,
+    json: &str,
+) -> Result<T, ConvertError> {
+    if json.is_empty() { Ok(T::default()) } else { decode_json(field, json) }
+}
+
 /// Removes a failure's cause, and encodes it for a field of its own. Older nodes read only the text.
 pub fn take_cause(failure: &mut FailureReason) -> Option<String> {
     serde_json::to_string(&failure.replace_cause(None)?).ok()
@@ -41,16 +55,9 @@ pub fn restore_cause(failure: &mut FailureReason, cause: Option<&str>) {
     failure.replace_cause(cause.and_then(|json| decode_json("failure_cause", json).ok()));
 }
 
-pub(super) fn orders_to(orders: &DataOrders) -> Result<String, ConvertError> {
-    if orders.is_empty() { Ok(String::new()) } else { encode_json("data", orders) }
-}
-
 /// Never fails, because rejecting a grant would cost the host its lease.
 pub(super) fn orders_from(json: &str) -> DataOrders {
-    if json.is_empty() {
-        return DataOrders::default();
-    }
-    decode_json("data", json).unwrap_or_else(|_| DataOrders { is_unreadable: true, ..DataOrders::default() })
+    json_from("data", json).unwrap_or_else(|_| DataOrders { is_unreadable: true, ..DataOrders::default() })
 }
 
 /// Encodes a repository and its secrets for a host.
@@ -87,6 +94,9 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
     };
     let wait = (state.fencing.quarantine == Quarantine::Waiting)
         .then_some("waiting until the leases from before the recovery have expired");
+    let error = state.explained_error(operation);
+    let warnings: Vec<_> =
+        operation.warning.iter().cloned().chain(notes::omissions(state, operation)).collect();
     let mut view = v1::Operation {
         id: operation.id.0,
         vm: operation.vm.to_string(),
@@ -101,16 +111,10 @@ pub fn operation_view(state: &ClusterState, operation: &Operation) -> v1::Operat
         total_bytes: operation.progress.total_bytes,
         bytes_per_second: operation.progress.bytes_per_second,
         reason: result
-            .map_or(state.explained_error(operation).as_deref().or(wait), OperationResult::reason)
+            .map_or(error.as_deref().or(wait), OperationResult::reason)
             .unwrap_or_default()
             .to_owned(),
-        warning: operation
-            .warning
-            .iter()
-            .cloned()
-            .chain(notes::omissions(state, operation))
-            .collect::<Vec<_>>()
-            .join("; "),
+        warning: warnings.join("; "),
         volumes: operation.volumes.keys().map(ToString::to_string).collect(),
         temporary_vm: operation.clone_vm().map_or_default(ToString::to_string),
         ..v1::Operation::default()
@@ -186,13 +190,8 @@ pub fn snapshot_view(
     name: &SnapshotName,
     snapshot: &Snapshot,
 ) -> v1::Snapshot {
-    let reason = match snapshot.reason {
-        SnapshotReason::Request => v1::SnapshotReason::Request,
-        SnapshotReason::Restore => v1::SnapshotReason::Restore,
-        SnapshotReason::Update => v1::SnapshotReason::Update,
-        SnapshotReason::Revert => v1::SnapshotReason::Revert,
-    };
     let shares = snapshot.volumes.iter().filter(|(_, volume)| volume.backing().is_directory());
+    let identities = snapshot.identities.iter().map(|(volume, data)| (volume.to_string(), data.to_string()));
     v1::Snapshot {
         vm: vm.to_string(),
         name: name.to_string(),
@@ -202,14 +201,10 @@ pub fn snapshot_view(
         volumes: snapshot.volumes.keys().map(ToString::to_string).collect(),
         size_mib: snapshot.size_mib(),
         shares: shares.map(|(volume, _)| volume.to_string()).collect(),
-        reason: reason.into(),
+        reason: snapshot_reason_to(snapshot.reason).into(),
         by: snapshot.by.map_or_default(|by| by.named(state)),
         deleting: snapshot.deleting,
-        data: snapshot
-            .identities
-            .iter()
-            .map(|(volume, data)| (volume.to_string(), data.to_string()))
-            .collect(),
+        data: identities.collect(),
         cluster: state.identity.map_or_default(|identity| identity.cluster.to_string()),
     }
 }
@@ -222,12 +217,8 @@ pub fn backup_status_view(
 ) -> Option<v1::BackupStatus> {
     let Some(vm) = vm else {
         let cluster_backup = state.data.policy.cluster.as_ref()?;
-        let view = status_view(
-            Some(&cluster_backup.schedule),
-            &state.data.cluster_backup,
-            backups::cluster_health(state, now)?,
-            now,
-        );
+        let health = backups::cluster_health(state, now)?;
+        let view = status_view(Some(&cluster_backup.schedule), &state.data.cluster_backup, health, now);
         return Some(v1::BackupStatus { repository: cluster_backup.repository.url.clone(), ..view });
     };
     let protected = state.data.protected.get(vm)?;
@@ -235,9 +226,10 @@ pub fn backup_status_view(
     let view =
         status_view(backup.schedule.as_ref(), &protected.backups, backups::health_of(state, vm, now)?, now);
     let error = upkeep::status_of(state, vm).and_then(|found| found.retention.as_ref()?.error.clone());
-    let unprotected = state.unprotected(vm).filter(|_| view.health() == v1::BackupHealth::Unprotected);
+    let unprotected =
+        if view.health() == v1::BackupHealth::Unprotected { state.unprotected(vm) } else { None };
     let error = unprotected.map(|cause| cause.to_string()).or(error);
-    let reason = error.filter(|_| view.reason.is_empty()).unwrap_or(view.reason);
+    let reason = if view.reason.is_empty() { error.unwrap_or_default() } else { view.reason };
     let only_on = protected.backups.local.map_or_default(|local| state.name_of(local.node));
     let checks = Some(checks_view(state, vm, &protected.backups));
     Some(v1::BackupStatus {
@@ -266,25 +258,14 @@ fn status_view(
     health: BackupHealth,
     now: UnixMillis,
 ) -> v1::BackupStatus {
-    let health = match health {
-        BackupHealth::Waiting => v1::BackupHealth::Waiting,
-        BackupHealth::Current => v1::BackupHealth::Current,
-        BackupHealth::Failed => v1::BackupHealth::Failed,
-        BackupHealth::Overdue => v1::BackupHealth::Overdue,
-        BackupHealth::Unprotected => v1::BackupHealth::Unprotected,
-    };
+    let failure = status.failure.as_ref().map(|failure| &failure.reason);
     v1::BackupStatus {
         cron: schedule.map_or_default(|schedule| schedule.cron.clone()),
         time_zone: schedule.map_or_default(|schedule| schedule.time_zone.clone()),
-        health: health.into(),
+        health: backup_health_to(health).into(),
         last_at_ms: status.last.map(|at| at.0),
         next_at_ms: schedule.and_then(|schedule| backups::next_due(schedule, status, now)).map(|at| at.0),
-        reason: status
-            .failure
-            .as_ref()
-            .map(|failure| failure.reason.clone())
-            .or_else(|| status.retention_error.clone())
-            .unwrap_or_default(),
+        reason: failure.or(status.retention_error.as_ref()).cloned().unwrap_or_default(),
         ..v1::BackupStatus::default()
     }
 }

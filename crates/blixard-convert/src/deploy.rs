@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::dry_run::{PlannedAction, VmPreview};
 use blixard_core::deploy::progress::Stage;
 use blixard_core::model::ClusterState;
-use blixard_core::model::command::{DeployedVm, VmChange};
+use blixard_core::model::command::DeployedVm;
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sources::ContentSource;
 use blixard_model::{DeploymentId, NodeId, VmId};
 
+use super::status::vm_change_to;
 use super::vm::vm_status;
-use super::{ConvertError, store_path};
+use super::{ConvertError, name_or_empty, parse};
 use crate::v1::{self, deploy_event};
 
 /// Decodes the flake source that a client has locked.
@@ -30,13 +31,13 @@ pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertEr
         return Err(ConvertError::of("source.git.dirty_rev", "must be a commit hash followed by -dirty"));
     }
     Ok(LockedSource {
-        path: store_path("source.path", &source.path)?,
-        nar_hash: source.nar_hash.parse().map_err(|error| ConvertError::of("source.nar_hash", &error))?,
+        path: parse("source.path", &source.path)?,
+        nar_hash: parse("source.nar_hash", &source.nar_hash)?,
         rev: source.rev.clone(),
         rev_count: source.rev_count,
         last_modified: source.last_modified,
         subdir: source.subdir.clone(),
-        lock: source.lock.as_ref().map(|lock| store_path("source.lock", lock)).transpose()?,
+        lock: source.lock.as_ref().map(|lock| parse("source.lock", lock)).transpose()?,
         git,
     })
 }
@@ -44,21 +45,15 @@ pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertEr
 /// Decodes a source that a client offers to upload.
 /// Fails if a field is malformed, or if the store path does not match the NAR hash.
 pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, ConvertError> {
-    let path = store_path("offer.path", &source.path)?;
-    let hash = source.nar_hash.parse().map_err(|error| ConvertError::of("offer.nar_hash", &error))?;
+    let path = parse("offer.path", &source.path)?;
+    let hash = parse("offer.nar_hash", &source.nar_hash)?;
     ContentSource::new(path, hash).map_err(|error| ConvertError::of("offer.path", &error))
 }
 
-/// Builds the API event that previews a deployment. `builds` lists the VMs that must be built, because they are not in
-/// the Nix store.
-pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> v1::DeployEvent {
-    let planned = deploy_event::Planned { vms: planned_vms(state, vms, builds), id: String::new() };
-    v1::DeployEvent { event: Some(deploy_event::Event::Planned(planned)) }
-}
-
-/// The VMs of [`planned`], without the differences between their closures.
+/// The VMs of a preview, without the differences between their closures. `builds` lists the VMs that must be built,
+/// because they are not in the Nix store.
 pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> Vec<v1::PlannedVm> {
-    let name = |id: &NodeId| state.nodes.get(id).map_or_default(|node| node.name.to_string());
+    let name = |id: &NodeId| name_or_empty(state, *id);
     let vm = |vm: &VmPreview| {
         let (action, node, detail) = match &vm.action {
             PlannedAction::Unchanged(node) | PlannedAction::Switches(node) => {
@@ -81,7 +76,7 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
         };
         v1::PlannedVm {
             vm: vm.vm.to_string(),
-            change: change(vm.change).into(),
+            change: vm_change_to(vm.change).into(),
             generation_before: vm.before.map(|number| number.0),
             generation: vm.after.0,
             builds: builds.contains(&vm.vm),
@@ -99,20 +94,12 @@ pub fn planned_vms(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<Vm
     vms.iter().map(vm).collect()
 }
 
-fn change(change: VmChange) -> v1::VmChange {
-    match change {
-        VmChange::Added => v1::VmChange::Added,
-        VmChange::Changed => v1::VmChange::Changed,
-        VmChange::Unchanged => v1::VmChange::Unchanged,
-    }
-}
-
 /// Builds the API event that tells the client that its deployment has been committed as the record `number`.
 pub fn accepted(deployment: DeploymentId, number: u64, vms: &[DeployedVm]) -> v1::DeployEvent {
     let vm = |vm: &DeployedVm| v1::DeployedVm {
         vm: vm.vm.to_string(),
         generation: vm.generation.0,
-        change: change(vm.change).into(),
+        change: vm_change_to(vm.change).into(),
     };
     let vms = vms.iter().map(vm).collect();
     let accepted = deploy_event::Accepted { deployment_id: deployment.to_string(), vms, number };
@@ -121,7 +108,7 @@ pub fn accepted(deployment: DeploymentId, number: u64, vms: &[DeployedVm]) -> v1
 
 /// Builds the API event that tells the client that a VM has reached another stage of its deployment.
 pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::DeployEvent {
-    let name = |id: &NodeId| state.nodes.get(id).map_or_default(|node| node.name.to_string());
+    let name = |id: &NodeId| name_or_empty(state, *id);
     let (kind, node, detail) = match stage {
         Stage::Placing(waiting) => {
             (v1::Stage::Placing, String::new(), waiting.as_ref().map_or_default(ToString::to_string))

@@ -65,16 +65,14 @@ fn step_view(vm: &VmId, step: &Step, wait: Option<&Wait>) -> v1::DeploymentStep 
         StepPhase::Started { .. } => DeploymentStepStatus::Starting,
         StepPhase::Healthy { .. } => DeploymentStepStatus::Checking,
     };
-    let wait = wait.filter(|_| step.phase == StepPhase::Waiting).map(ToString::to_string);
+    let wait = if step.phase == StepPhase::Waiting { wait.map(ToString::to_string) } else { None };
+    let before = step.before.or(step.renamed.as_ref().map(|renamed| renamed.generation));
     v1::DeploymentStep {
         wave: 0,
         canary: false,
         vm: vm.to_string(),
         renamed_from: step.renamed.as_ref().map_or_default(|renamed| renamed.from.to_string()),
-        generation_before: step
-            .before
-            .or(step.renamed.as_ref().map(|renamed| renamed.generation))
-            .map(|number| number.0),
+        generation_before: before.map(|number| number.0),
         generation: step.after.0,
         status: status.into(),
         reason: step.cause.as_ref().map(ToString::to_string).or(wait).unwrap_or_default(),

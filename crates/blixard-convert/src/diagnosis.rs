@@ -6,20 +6,18 @@ use blixard_core::fencing::assignment::Expectations;
 use blixard_core::model::{Diagnosis, VmReport};
 use blixard_model::GenerationNumber;
 
+use super::ConvertError;
+use super::data::json_from;
 use super::network::port_number;
-use super::{ConvertError, decode_json};
 use crate::v1::assignment;
 use crate::v1::vm_report::Diagnosed;
 
 pub(super) fn diagnosed_to(generation: GenerationNumber, diagnosis: &Diagnosis) -> Diagnosed {
+    let closed = diagnosis.closed_ports.iter().map(|(port, cause)| (u32::from(*port), cause.clone()));
     Diagnosed {
         generation: generation.0,
         open_ports: ports_to(&diagnosis.open_ports),
-        closed_ports: diagnosis
-            .closed_ports
-            .iter()
-            .map(|(port, cause)| (u32::from(*port), cause.clone()))
-            .collect(),
+        closed_ports: closed.collect(),
         units: diagnosis.units.clone(),
         root: diagnosis.root.clone(),
         is_recovering: diagnosis.is_recovering,
@@ -61,9 +59,8 @@ pub(super) fn expectations_to(expected: &Expectations) -> assignment::Expectatio
 }
 
 pub(super) fn expectations_from(expected: assignment::Expectations) -> Result<Expectations, ConvertError> {
-    let options = if expected.check_options_json.is_empty() { "{}" } else { &expected.check_options_json };
     Ok(Expectations {
-        check_options: decode_json("check_options_json", options)?,
+        check_options: json_from("check_options_json", &expected.check_options_json)?,
         reports_redirects: expected.reports_redirects,
         ports: ports_from(expected.ports)?,
         required: ports_from(expected.required)?,

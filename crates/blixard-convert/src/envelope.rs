@@ -1,15 +1,17 @@
-//! Encodes and decodes Raft log entries.
+//! Encodes and decodes Raft log entries, and their outcomes. An outcome is returned to the proposer and is never stored in
+//! the log.
 
 pub(crate) mod compress;
 
 use blixard_core::model::Principal;
-use blixard_core::model::command::Envelope;
+use blixard_core::model::command::{Envelope, Outcome};
+use blixard_core::model::rejection::Rejection;
 use blixard_core::time::UnixMillis;
 use blixard_model::{Feature, NodeId, RequestId, StateMachineVersion};
 use prost::Message;
 
 use super::legacy::{command_from, command_to, id};
-use super::{ConvertError, decode_json, encode_json, random_id};
+use super::{ConvertError, decode_json, encode_json, parse, random_id};
 use crate::v1::{self, envelope};
 
 /// The form of log entries, and of the specs in grants, that their readers know.
@@ -30,7 +32,7 @@ impl Encoding {
 
 /// The newest format version of Raft log entries that this build can read. It is written only for entries that record
 /// their caller, because older builds do not know that field.
-pub const ENVELOPE_VERSION: u32 = 2;
+pub(crate) const ENVELOPE_VERSION: u32 = 2;
 
 /// The format version of Raft log entries that record no caller, which includes all entries from older builds.
 const VERSION_WITHOUT_PRINCIPAL: u32 = 1;
@@ -95,9 +97,23 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
         Some(Who::User(user)) => Ok(Principal::User { node: NodeId(user.node), uid: user.uid }),
         Some(Who::Node(node)) => Ok(Principal::Node { node: NodeId(node) }),
         Some(Who::TokenHolder(_)) => Ok(Principal::TokenHolder),
-        Some(Who::Named(user)) => {
-            Ok(Principal::Named { user: user.parse().map_err(|error| ConvertError::of("user", &error))? })
-        }
+        Some(Who::Named(user)) => Ok(Principal::Named { user: parse("user", &user)? }),
         None => Err(ConvertError::of("by", "unknown to this server")),
     }
+}
+
+/// The outcome of a replicated command could not be encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot encode or decode the outcome of a replicated command")]
+pub struct OutcomeError(#[from] serde_json::Error);
+
+/// Encodes the outcome of a replicated command.
+/// Does not fail in practice, because every outcome can be serialized as JSON.
+pub fn encode_outcome(outcome: &Result<Outcome, Rejection>) -> Result<Vec<u8>, OutcomeError> {
+    Ok(serde_json::to_vec(outcome)?)
+}
+
+/// Decodes the outcome of a replicated command.
+pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, Rejection>, OutcomeError> {
+    Ok(serde_json::from_slice(bytes)?)
 }

@@ -1,7 +1,7 @@
 //! Converts cluster events to their client API form.
 
 use blixard_core::model::{ClusterState, Eligibility, Event, EventKind, HealthStatus, Phase};
-use blixard_model::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
+use blixard_model::{Epoch, NodeId, VmId, VolumeName};
 
 use crate::v1;
 
@@ -31,7 +31,8 @@ fn base_view(event: &Event) -> v1::Event {
     let node = |kind: &str, node: NodeId| v1::Event { node: Some(node.0), ..of(kind) };
     let vm = |kind: &str, vm: &VmId| v1::Event { vm: vm.to_string(), ..of(kind) };
     let run = |kind: &str, id: &VmId, epoch: Epoch| v1::Event { epoch: Some(epoch.0), ..vm(kind, id) };
-    let disk = |kind, id, volume, node: &NodeId| volume_event_view(vm(kind, id), volume, *node);
+    let disk =
+        |kind, id, volume: &VolumeName, node: &NodeId| with(on(vm(kind, id), *node), volume.to_string());
     match &event.kind {
         EventKind::NodeRegistered { node: id, name } => with(node("node-registered", *id), name.to_string()),
         EventKind::NodeLeaving { node: id, name } => with(node("node-leaving", *id), name.to_string()),
@@ -70,9 +71,11 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::StandbySet { vm: id, node } => {
             v1::Event { node: node.map(|node| node.0), ..vm("standby-set", id) }
         }
-        EventKind::Prefetched { vm: id, node, generation, last_error } => {
-            prefetch_view(vm("copied", id), *node, *generation, last_error.as_deref())
-        }
+        EventKind::Prefetched { vm: id, node, generation, last_error } => v1::Event {
+            generation: Some(generation.0),
+            detail: last_error.clone().unwrap_or_default(),
+            ..on(vm("copied", id), *node)
+        },
         EventKind::PhaseReached { vm: id, epoch, phase } => {
             let (generation, detail) = phase_view(phase);
             v1::Event { generation, detail, ..run("phase-reached", id, *epoch) }
@@ -161,20 +164,6 @@ fn with(event: v1::Event, detail: String) -> v1::Event {
 
 fn on(event: v1::Event, node: NodeId) -> v1::Event {
     v1::Event { node: Some(node.0), ..event }
-}
-
-fn volume_event_view(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1::Event {
-    v1::Event { node: Some(node.0), detail: volume.to_string(), ..event }
-}
-
-fn prefetch_view(
-    event: v1::Event,
-    node: NodeId,
-    kept: GenerationNumber,
-    last_error: Option<&str>,
-) -> v1::Event {
-    let detail = last_error.unwrap_or_default().to_owned();
-    v1::Event { node: Some(node.0), generation: Some(kept.0), detail, ..event }
 }
 
 fn eligibility_view(eligibility: &Eligibility) -> String {

@@ -7,10 +7,12 @@ use blixard_core::model::{CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, S
 use blixard_model::VolumeName;
 use blixard_model::definition::Hypervisor;
 
-use super::{ConvertError, volume_name};
+use super::{ConvertError, parse, volume_name};
 use crate::v1;
 
 pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
+    let shared =
+        facts.shared.iter().map(|(name, storage)| (name.to_string(), *storage == SharedStorage::Fenced));
     v1::NodeFacts {
         cpus: facts.cpus,
         memory_mib: facts.memory_mib,
@@ -22,11 +24,7 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
         hypervisors: names(&facts.hypervisors),
         nix_version: facts.nix_version.clone(),
         terms: Some(policy_to(&facts.policy)),
-        shared_volumes: facts
-            .shared
-            .iter()
-            .map(|(name, storage)| (name.to_string(), *storage == SharedStorage::Fenced))
-            .collect(),
+        shared_volumes: shared.collect(),
         machine_version: facts.machine_version.0,
         restart_lease_ms: facts.restart_lease_ms,
         cpu: facts.cpu.clone(),
@@ -35,17 +33,14 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
 }
 
 fn policy_to(policy: &HostPolicy) -> v1::HostTerms {
+    let directories = policy.sharing.directories.iter();
+    let directories = directories.map(|(path, allowed)| (path.clone(), *allowed == DirectoryUse::Write));
     v1::HostTerms {
         labels: policy.labels.clone().into_iter().collect(),
         cpu_overcommit: policy.cpu_overcommit,
         tenants: policy.tenants.iter().map(ToString::to_string).collect(),
         hypervisors: names(&policy.hypervisors),
-        shared_directories: policy
-            .sharing
-            .directories
-            .iter()
-            .map(|(directory, allowed)| (directory.clone(), *allowed == DirectoryUse::Write))
-            .collect(),
+        shared_directories: directories.collect(),
         virtiofs: policy.sharing.virtiofs,
         devices: policy.devices.iter().cloned().collect(),
     }
@@ -85,13 +80,14 @@ fn directory_from((directory, writable): (String, bool)) -> (String, DirectoryUs
 }
 
 fn policy_from(policy: v1::HostTerms) -> Result<HostPolicy, ConvertError> {
-    let tenants = policy.tenants.iter().map(|tenant| tenant.parse());
-    let tenants =
-        tenants.collect::<Result<_, _>>().map_err(|error| ConvertError::of("terms.tenants", &error))?;
     Ok(HostPolicy {
         labels: policy.labels.into_iter().collect(),
         cpu_overcommit: if policy.cpu_overcommit == 0 { CPU_OVERCOMMIT } else { policy.cpu_overcommit },
-        tenants,
+        tenants: policy
+            .tenants
+            .iter()
+            .map(|tenant| parse("terms.tenants", tenant))
+            .collect::<Result<_, _>>()?,
         hypervisors: hypervisors("terms.hypervisors", &policy.hypervisors)?,
         sharing: Sharing {
             virtiofs: policy.virtiofs,

@@ -17,7 +17,7 @@ use blixard_model::{
 use super::diagnosis::{expectations_from, expectations_to};
 use super::{
     ConvertError, Encoding, closure_from, closure_to, decode_json, encode_json, facts_from, facts_to,
-    legacy_spec_from, random_id, report_from, report_to, vm_id, volume_name,
+    legacy_spec_from, parse, random_id, report_from, report_to, vm_id, volume_name,
 };
 use crate::v1::{self, assignment, grant};
 
@@ -162,12 +162,12 @@ fn set_to(set: &AssignmentSet, encoding: Encoding) -> Result<v1::AssignmentSet, 
     let discarded = |(vm, epoch): (&VmId, &Epoch)| v1::Discarded { vm: vm.to_string(), epoch: epoch.0 };
     let deleted = |(vm, volumes): (&VmId, &BTreeMap<VolumeName, Epoch>)| {
         let vm = vm.to_string();
-        let one = |(name, epoch): (&VolumeName, &Epoch)| v1::DeletedVolume {
+        let volume = |(name, epoch): (&VolumeName, &Epoch)| v1::DeletedVolume {
             vm: vm.clone(),
             name: name.to_string(),
             epoch: epoch.0,
         };
-        volumes.iter().map(one).collect::<Vec<_>>()
+        volumes.iter().map(volume).collect::<Vec<_>>()
     };
     let deployment = |(vm, id): (&VmId, &DeploymentId)| v1::VmDeployment {
         vm: vm.to_string(),
@@ -184,7 +184,7 @@ fn set_to(set: &AssignmentSet, encoding: Encoding) -> Result<v1::AssignmentSet, 
         deleted_volumes: set.deleted_volumes.iter().flat_map(deleted).collect(),
         copies: set.copies.iter().map(copy_to).collect(),
         deployments: set.deployments.iter().map(deployment).collect(),
-        data: super::data::orders_to(&set.data)?,
+        data: super::data::json_to(&set.data),
     })
 }
 
@@ -279,22 +279,14 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
         Some((vm_id(&entry.vm).ok()?, DeploymentId(random_id("deployment_id", &entry.deployment_id).ok()?)))
     };
     let name = |entry: &v1::Assignment| Some((vm_id(&entry.vm).ok()?, vm_id(&entry.instance_of).ok()?));
+    let named = set.assignments.iter().filter(|entry| !entry.instance_of.is_empty());
     Ok(AssignmentSet {
-        names: set
-            .assignments
-            .iter()
-            .filter(|entry| !entry.instance_of.is_empty())
-            .filter_map(name)
-            .collect(),
+        names: named.filter_map(name).collect(),
         deployments: set.deployments.iter().filter_map(deployment).collect(),
         data: Box::new(super::data::orders_from(&set.data)),
         deleted_volumes,
         copies: set.copies.into_iter().map(copy_from).collect::<Result<_, _>>()?,
-        assignments: set
-            .assignments
-            .into_iter()
-            .map(assignment_from)
-            .collect::<Result<BTreeMap<_, _>, _>>()?,
+        assignments: set.assignments.into_iter().map(assignment_from).collect::<Result<_, _>>()?,
         retained: set.retained.into_iter().map(retained).collect::<Result<_, ConvertError>>()?,
         discarded: set.discarded.into_iter().map(discarded).collect::<Result<_, ConvertError>>()?,
     })
@@ -330,10 +322,8 @@ fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
         (spec, orders)
     } else {
         let stored: StoredDefinition = decode_json("definition", &run.definition)?;
-        (
-            stored.validated().map_err(|error| ConvertError::of("definition", &error))?,
-            decode_json("orders", &run.orders)?,
-        )
+        let spec = stored.validated().map_err(|error| ConvertError::of("definition", &error))?;
+        (spec, decode_json("orders", &run.orders)?)
     };
     Ok(RunIntent {
         generation: GenerationNumber(run.generation),
@@ -362,10 +352,9 @@ fn attachment_to(attachment: Attachment) -> Option<assignment::run::Network> {
 
 fn attachment_from(network: assignment::run::Network) -> Result<Attachment, ConvertError> {
     Ok(match network {
-        assignment::run::Network::Cluster(cluster) => Attachment::Cluster {
-            address: cluster.address.into(),
-            range: cluster.range.parse().map_err(|error| ConvertError::of("range", &error))?,
-        },
+        assignment::run::Network::Cluster(cluster) => {
+            Attachment::Cluster { address: cluster.address.into(), range: parse("range", &cluster.range)? }
+        }
         assignment::run::Network::LanMac(mac) => Attachment::Lan {
             mac: mac.as_ref().try_into().map_err(|_| ConvertError::of("lan_mac", "expected 6 bytes"))?,
         },

@@ -9,27 +9,30 @@ mod secret;
 mod task;
 mod volume;
 
+use blixard_core::access::state::Policy;
 use blixard_core::cluster::state::version::StateMachineVersion;
 use blixard_core::deploy::state::signature::{BuilderSignature, NodeKey};
 use blixard_core::model::command::{
-    CacheEvaluation, Command, Deploy, DeployRollout, NetworkCommand, SecretCommand, TakeOver, TaskCommand,
-    VmDefinition,
+    AccessCommand, CacheEvaluation, Command, Deploy, DeployRollout, NetworkCommand, SecretCommand, TakeOver,
+    TaskCommand, VmDefinition,
 };
 use blixard_core::model::{CachedVm, EvaluationKey, Files};
+use blixard_core::time::UnixMillis;
 use blixard_model::settings::OnFailure;
-use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, Revision, Settings};
+use blixard_model::{ClusterId, DaemonId, DeploymentId, Epoch, GenerationNumber, NodeId, Revision, Settings};
 
 use self::fence::{fence_from, fence_to};
 use self::membership::{membership_from, membership_to};
 use self::placement::{placement_from, placement_to};
-use self::secret::{adopt_key_from, delete_secret_from, secret_to, set_secret_from};
-use self::task::{fire_from, run_from, task_to};
+use self::secret::secret_to;
+use self::task::task_to;
 use self::volume::{volume_from, volume_to};
-use super::data::{decode_json, encode_json};
-use super::vm::{desired, desired_to};
+use super::data::{decode_json, encode_json, json_from};
+use super::status::desired_to;
+use super::vm::desired;
 use super::{
-    ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, legacy_spec_from,
-    random_id, report_from, report_to, role_to, roles_from, store_path, vm_id,
+    ConvertError, closure_from, closure_to, facts_from, facts_to, hash, hash_bytes, legacy_spec_from, parse,
+    parse_optional, random_id, report_from, report_to, roles_from, roles_to, secret_id, vm_id,
 };
 use crate::v1::envelope;
 
@@ -51,7 +54,7 @@ pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, Convert
         Command::RegisterNode { node, name, roles } => To::RegisterNode(envelope::RegisterNode {
             node: node.0,
             name: name.to_string(),
-            roles: roles.iter().map(|&role| role_to(role).into()).collect(),
+            roles: roles_to(roles),
         }),
         Command::OpenSession { node, daemon, boot, facts } => To::OpenSession(envelope::OpenSession {
             node: node.0,
@@ -84,13 +87,8 @@ pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, Convert
         Command::DeleteVm { vm, files, source, base_revision } => {
             let discard_files = *files == Files::Discard;
             let source = source.as_ref().map_or_default(ToString::to_string);
-            let base_revision = base_revision.map(|revision| revision.0);
-            To::DeleteVm(envelope::DeleteVm {
-                vm: vm.to_string(),
-                discard_files,
-                source,
-                begun: base_revision,
-            })
+            let begun = base_revision.map(|revision| revision.0);
+            To::DeleteVm(envelope::DeleteVm { vm: vm.to_string(), discard_files, source, begun })
         }
         Command::ForgetGenerations { keep } => {
             To::ForgetGenerations(envelope::ForgetGenerations { keep: *keep })
@@ -124,8 +122,10 @@ pub(crate) fn command_to(command: &Command) -> Result<envelope::Command, Convert
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(crate) fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
     use envelope::Command as From;
+    let fingerprint = |key: &envelope::AdoptClusterKey| hash("fingerprint", &key.fingerprint);
     Ok(match command {
         From::InitCluster(init) => Command::InitCluster {
             cluster: ClusterId(random_id("cluster_id", &init.cluster_id)?),
@@ -133,7 +133,7 @@ pub(crate) fn command_from(command: envelope::Command) -> Result<Command, Conver
         },
         From::RegisterNode(register) => Command::RegisterNode {
             node: NodeId(register.node),
-            name: register.name.parse().map_err(|error| ConvertError::of("name", &error))?,
+            name: parse("name", &register.name)?,
             roles: roles_from(&register.roles)?,
         },
         From::OpenSession(open) => Command::OpenSession {
@@ -165,14 +165,9 @@ pub(crate) fn command_from(command: envelope::Command) -> Result<Command, Conver
         From::RestartVm(restart) => Command::RestartVm { vm: vm_id(&restart.vm)? },
         From::DeleteVm(delete) => {
             let files = if delete.discard_files { Files::Discard } else { Files::Keep };
-            let source = (!delete.source.is_empty()).then(|| delete.source.parse()).transpose();
-            let source = source.map_err(|error| ConvertError::of("source", &error))?;
-            Command::DeleteVm {
-                vm: vm_id(&delete.vm)?,
-                files,
-                source,
-                base_revision: delete.begun.map(Revision),
-            }
+            let source = parse_optional("source", &delete.source)?;
+            let base_revision = delete.begun.map(Revision);
+            Command::DeleteVm { vm: vm_id(&delete.vm)?, files, source, base_revision }
         }
         From::ForgetGenerations(forget) => Command::ForgetGenerations { keep: forget.keep },
         From::RememberEvaluation(remember) => Command::CacheEvaluation(cache_evaluation_from(remember)?),
@@ -180,22 +175,63 @@ pub(crate) fn command_from(command: envelope::Command) -> Result<Command, Conver
         From::Placement(command) => Command::Placement(placement_from(command)?),
         From::Fence(command) => Command::Fence(fence_from(command)?),
         From::Membership(change) => Command::Membership(membership_from(change)?),
-        From::EnableNetwork(enable) => enable_from(&enable)?,
-        From::AnnounceTunnel(tunnel) => tunnel_from(tunnel)?,
-        From::ReportNetwork(report) => report_network_from(report)?,
-        From::AdoptClusterKey(adopt) => adopt_key_from(&adopt)?,
-        From::SetSecret(set) => set_secret_from(set)?,
-        From::DeleteSecret(delete) => delete_secret_from(&delete)?,
-        From::SetSecretWithKey(set) => secret::set_with_key_from(set)?,
-        From::RotateClusterKey(rotate) => secret::rotate_key_from(&rotate)?,
-        From::ReencryptSecret(set) => secret::reencrypt_from(set)?,
-        From::RotateApiKey(rotate) => secret::rotate_api_key_from(&rotate)?,
-        From::ApplyPolicy(apply) => access::apply_policy_from(&apply)?,
-        From::CreateApiToken(create) => access::create_token_from(create)?,
-        From::RevokeApiToken(revoke) => access::revoke_token_from(&revoke)?,
-        From::RenewApiToken(renew) => access::renew_token_from(&renew)?,
-        From::RecordApiTokenUse(token) => access::token_use_from(&token)?,
-        From::RunTask(run) => Command::Task(run_from(run)?),
+        From::EnableNetwork(enable) => {
+            Command::Network(NetworkCommand::Enable { range: parse("range", &enable.range)? })
+        }
+        From::AnnounceTunnel(envelope::AnnounceTunnel { node, key, port }) => {
+            let port = u16::try_from(port).map_err(|error| ConvertError::of("port", &error))?;
+            Command::Network(NetworkCommand::AnnounceTunnel { node: NodeId(node), key, port })
+        }
+        From::ReportNetwork(message) => {
+            let report = super::network::decode_network_report(message.report.unwrap_or_default())?;
+            Command::Network(NetworkCommand::Report { node: NodeId(message.node), report })
+        }
+        From::AdoptClusterKey(key) => {
+            Command::Secret(SecretCommand::AdoptKey { fingerprint: fingerprint(&key)? })
+        }
+        From::SetSecret(set) => {
+            Command::Secret(SecretCommand::Set { id: secret_id(&set.secret)?, ciphertext: set.ciphertext })
+        }
+        From::DeleteSecret(delete) => {
+            Command::Secret(SecretCommand::Delete { id: secret_id(&delete.secret)? })
+        }
+        From::SetSecretWithKey(envelope::EncryptedSecret { secret, ciphertext, key }) => {
+            let id = secret_id(&secret)?;
+            Command::Secret(SecretCommand::SetWithKey { id, ciphertext, key: hash("key", &key)? })
+        }
+        From::RotateClusterKey(key) => {
+            Command::Secret(SecretCommand::RotateKey { fingerprint: fingerprint(&key)? })
+        }
+        From::ReencryptSecret(envelope::EncryptedSecret { secret, ciphertext, key }) => {
+            let id = secret_id(&secret)?;
+            Command::Secret(SecretCommand::Reencrypt { id, ciphertext, key: hash("key", &key)? })
+        }
+        From::RotateApiKey(key) => {
+            Command::Secret(SecretCommand::RotateApiKey { fingerprint: fingerprint(&key)? })
+        }
+        From::ApplyPolicy(apply) => {
+            let policy = Policy::parse(&apply.policy).map_err(|error| ConvertError::of("policy", &error))?;
+            Command::Access(AccessCommand::ApplyPolicy { policy: Box::new(policy) })
+        }
+        From::CreateApiToken(create) => Command::Access(AccessCommand::CreateToken {
+            hash: hash("hash", &create.hash)?,
+            user: parse("user", &create.user)?,
+            ttl_ms: create.ttl_ms,
+            note: create.note,
+        }),
+        From::RevokeApiToken(revoke) => {
+            Command::Access(AccessCommand::RevokeToken { hash: hash("hash", &revoke.hash)? })
+        }
+        From::RenewApiToken(renew) => {
+            let hash = hash("hash", &renew.hash)?;
+            Command::Access(AccessCommand::RenewToken { hash, ttl_ms: renew.ttl_ms })
+        }
+        From::RecordApiTokenUse(token) => {
+            Command::Access(AccessCommand::RecordTokenUse { hash: hash("hash", &token)? })
+        }
+        From::RunTask(run) => {
+            Command::Task(TaskCommand::Run { vm: vm_id(&run.vm)?, arguments: run.arguments })
+        }
         From::TimeOutTask(vm) => Command::Task(TaskCommand::TimeOut { vm: vm_id(&vm)? }),
         From::CancelTask(cancel) => Command::Task(TaskCommand::Cancel { vm: vm_id(&cancel.vm)? }),
         From::SecretValue(json) => {
@@ -210,7 +246,11 @@ pub(crate) fn command_from(command: envelope::Command) -> Result<Command, Conver
             Command::StaleEvaluation { stale, is_resolved }
         }
         From::Rehearse(deploy) => Command::Rehearse(deploy_from(deploy)?),
-        From::FireTask(fire) => Command::Task(fire_from(&fire)?),
+        From::FireTask(fire) => Command::Task(TaskCommand::Fire {
+            vm: vm_id(&fire.vm)?,
+            generation: GenerationNumber(fire.generation),
+            due: UnixMillis(fire.due_ms),
+        }),
         From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
@@ -239,37 +279,20 @@ fn network_to(command: &NetworkCommand) -> Result<envelope::Command, ConvertErro
     })
 }
 
-fn report_network_from(message: envelope::ReportNetwork) -> Result<Command, ConvertError> {
-    let report = super::network::decode_network_report(message.report.unwrap_or_default())?;
-    Ok(Command::Network(NetworkCommand::Report { node: NodeId(message.node), report }))
-}
-
-fn enable_from(enable: &envelope::EnableNetwork) -> Result<Command, ConvertError> {
-    let range = enable.range.parse().map_err(|error| ConvertError::of("range", &error))?;
-    Ok(Command::Network(NetworkCommand::Enable { range }))
-}
-
-fn tunnel_from(tunnel: envelope::AnnounceTunnel) -> Result<Command, ConvertError> {
-    let port = u16::try_from(tunnel.port).map_err(|error| ConvertError::of("port", &error))?;
-    Ok(Command::Network(NetworkCommand::AnnounceTunnel { node: NodeId(tunnel.node), key: tunnel.key, port }))
-}
-
 fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
-    let definition = |vm: &VmDefinition| {
-        Ok(envelope::VmDefinition {
-            vm: vm.vm.to_string(),
-            drv: vm.drv.to_string(),
-            system: vm.system.clone(),
-            closure: Some(closure_to(&vm.closure)),
-            spec: vm.spec.to_legacy().to_json(),
-        })
+    let definition = |vm: &VmDefinition| envelope::VmDefinition {
+        vm: vm.vm.to_string(),
+        drv: vm.drv.to_string(),
+        system: vm.system.clone(),
+        closure: Some(closure_to(&vm.closure)),
+        spec: vm.spec.to_legacy().to_json(),
     };
     Ok(envelope::Deploy {
         deployment_id: id(deploy.deployment.0),
         source: deploy.source.to_string(),
         named: deploy.named.as_ref().map(flake_name::named_to),
         take_over: deploy.take_over == TakeOver::Allow,
-        vms: deploy.vms.iter().map(definition).collect::<Result<_, ConvertError>>()?,
+        vms: deploy.vms.iter().map(definition).collect(),
         builder: deploy.builder.as_ref().map(|signature| signature.node.0),
         signature: deploy
             .builder
@@ -291,7 +314,7 @@ fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
         previous = Some((vm.spec, spec.clone()));
         Ok(VmDefinition {
             vm: vm_id(&vm.vm)?,
-            drv: store_path("drv", &vm.drv)?,
+            drv: parse("drv", &vm.drv)?,
             system: vm.system,
             closure: closure_from(vm.closure)?,
             spec,
@@ -299,13 +322,13 @@ fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
     };
     Ok(Deploy {
         deployment: DeploymentId(random_id("deployment_id", &deploy.deployment_id)?),
-        source: deploy.source.parse().map_err(|error| ConvertError::of("source", &error))?,
+        source: parse("source", &deploy.source)?,
         named: deploy.named.map(flake_name::named_from).transpose()?,
         take_over: if deploy.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         vms: deploy.vms.into_iter().map(definition).collect::<Result<_, ConvertError>>()?,
         builder: builder_from(deploy.builder, &deploy.signature)?,
         base_revision: deploy.begun.map(Revision),
-        rollout: settings_from(&deploy.rollout)?,
+        rollout: json_from("rollout", &deploy.rollout)?,
     })
 }
 
@@ -343,8 +366,8 @@ fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<Cache
             rollout,
             data,
             attribute: vm.attribute,
-            drv: store_path("drv", &vm.drv)?,
-            out: store_path("out", &vm.out)?,
+            drv: parse("drv", &vm.drv)?,
+            out: parse("out", &vm.out)?,
             system: vm.system,
             spec: hash("spec_digest", &vm.spec_digest)?,
         })
@@ -353,20 +376,13 @@ fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<Cache
         key: EvaluationKey(hash("key", &remember.key)?),
         vms: remember.vms.into_iter().map(vm).collect::<Result<_, ConvertError>>()?,
         configurations: remember.configurations_known.then_some(remember.configurations),
-        name: remember.name.as_deref().map(flake_name::name_from).transpose()?,
+        name: remember.name.as_deref().map(|name| parse("name", name)).transpose()?,
         on_failure: if remember.revert_all { OnFailure::RevertAll } else { OnFailure::RevertVm },
     })
 }
 
-#[cfg(test)]
-pub(crate) mod tests;
-
 fn settings_to(rollout: &DeployRollout) -> Result<String, ConvertError> {
     if *rollout == DeployRollout::default() { Ok(String::new()) } else { encode_json("rollout", rollout) }
-}
-
-fn settings_from(json: &str) -> Result<DeployRollout, ConvertError> {
-    if json.is_empty() { Ok(DeployRollout::default()) } else { decode_json("rollout", json) }
 }
 
 /// The settings of a cached VM. With settings for its data, which need state machine version 11, they are a pair.
@@ -390,3 +406,6 @@ fn cached_from(json: &str) -> Result<Settings, ConvertError> {
     let rollout = decode_json("rollout_json", if json.is_empty() { "{}" } else { json })?;
     Ok(Settings { rollout, ..Settings::default() })
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -23,7 +23,6 @@ mod host;
 mod ingress;
 mod legacy;
 mod network;
-mod outcome;
 mod placement;
 pub mod principal;
 mod status;
@@ -31,10 +30,13 @@ mod task;
 mod vm;
 mod volume;
 
+use std::fmt::Display;
+use std::str::FromStr;
+
 use blixard_api::v1;
-use blixard_core::model::{HealthStatus, Role, Roles, VmReport};
+use blixard_core::model::{ClusterState, HealthStatus, Role, Roles, VmReport};
 use blixard_model::{
-    ClosureRef, GenerationNumber, NodeAddress, NodeName, SecretId, Sha256Hash, StorePath, VmId, VolumeId,
+    ClosureRef, GenerationNumber, NodeAddress, NodeId, NodeName, SecretId, Sha256Hash, VmId, VolumeId,
     VolumeName,
 };
 
@@ -44,12 +46,15 @@ pub use data::{
     backup_status_view, decode_json, decode_repository, encode_json, encode_repository, operation_view,
     restore_cause, snapshot_view, take_cause,
 };
-pub use deploy::{accepted, locked_source, offered_source, planned, planned_vms, stage_reached};
+pub use deploy::{accepted, locked_source, offered_source, planned_vms, stage_reached};
 pub use deployment::deployment_view;
 pub use diff::{closure_diff, spec_changes};
 pub use directory::{directory_from, directory_to};
 pub use envelope::compress::{UNCOMPRESSED_MAX_BYTES, compress_envelope};
-pub use envelope::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as};
+pub use envelope::{
+    Encoding, OutcomeError, decode_envelope, decode_outcome, encode_envelope, encode_envelope_as,
+    encode_outcome,
+};
 pub use event::event_view;
 pub(crate) use facts::{facts_from, facts_to};
 pub use gitops::{failed_build_view, gitops_view};
@@ -62,11 +67,11 @@ pub use network::{
     address_range, address_view, decode_map_change, decode_network_report, encode_map_change,
     encode_network_report, port_number,
 };
-pub use outcome::{OutcomeError, decode_outcome, encode_outcome};
 pub use placement::{eligibility_from, preemption, rebalance_view};
+pub(crate) use status::role_to;
 pub use status::{deployment_status_to, gitops_status_to, problem_view, severity_to, vm_status_to};
 pub use task::task_run_view;
-pub use vm::{desired, explanation_view, vm_status, vm_view, vm_view_at};
+pub use vm::{desired, explanation_view, vm_status, vm_view};
 pub use volume::volume_view;
 
 /// A protobuf message has a missing or invalid field.
@@ -102,35 +107,49 @@ pub fn random_id(field: &'static str, bytes: &[u8]) -> Result<[u8; 16], ConvertE
 
 /// Parses a node name.
 pub fn node_name(text: &str) -> Result<NodeName, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("name", &error))
+    parse("name", text)
 }
 
 /// Parses a node address.
 pub fn node_address(text: &str) -> Result<NodeAddress, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("address", &error))
+    parse("address", text)
 }
 
 /// Parses a VM ID.
 pub fn vm_id(text: &str) -> Result<VmId, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("vm", &error))
+    parse("vm", text)
 }
 
 /// Parses a volume ID.
 pub fn volume_id(text: &str) -> Result<VolumeId, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("volume", &error))
+    parse("volume", text)
 }
 
 pub(crate) fn volume_name(text: &str) -> Result<VolumeName, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("volume", &error))
+    parse("volume", text)
 }
 
 /// Parses the ID of a secret.
 pub fn secret_id(text: &str) -> Result<SecretId, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of("secret", &error))
+    parse("secret", text)
 }
 
-pub(crate) fn store_path(field: &'static str, text: &str) -> Result<StorePath, ConvertError> {
-    text.parse().map_err(|error| ConvertError::of(field, &error))
+/// Parses a text field.
+fn parse<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, ConvertError> {
+    text.parse::<T>().map_err(|error| ConvertError::of(field, &error))
+}
+
+/// Parses a text field that is empty if there is no value.
+fn parse_optional<T: FromStr<Err: Display>>(
+    field: &'static str,
+    text: &str,
+) -> Result<Option<T>, ConvertError> {
+    (!text.is_empty()).then(|| parse(field, text)).transpose()
+}
+
+/// The name of a node, or no text if it was removed.
+fn name_or_empty(state: &ClusterState, node: NodeId) -> String {
+    state.nodes.get(&node).map_or_default(|node| node.name.to_string())
 }
 
 fn hash(field: &'static str, bytes: &[u8]) -> Result<Sha256Hash, ConvertError> {
@@ -156,7 +175,7 @@ pub(crate) fn closure_to(closure: &ClosureRef) -> v1::ClosureRef {
 pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, ConvertError> {
     let closure = closure.ok_or_else(|| ConvertError::missing("closure"))?;
     Ok(ClosureRef {
-        root: store_path("closure.root", &closure.root)?,
+        root: parse("closure.root", &closure.root)?,
         nar_hash: hash("closure.nar_hash", &closure.nar_hash)?,
         closure_digest: hash("closure.closure_digest", &closure.closure_digest)?,
         path_count: closure.path_count,
@@ -171,14 +190,6 @@ pub(crate) fn legacy_spec_from(json: &str) -> Result<blixard_model::Definition, 
 /// Converts roles to their proto enum numbers.
 pub fn roles_to(roles: &Roles) -> Vec<i32> {
     roles.iter().map(|&role| role_to(role).into()).collect()
-}
-
-pub(crate) fn role_to(role: Role) -> v1::Role {
-    match role {
-        Role::Server => v1::Role::Server,
-        Role::Host => v1::Role::Host,
-        Role::Builder => v1::Role::Builder,
-    }
 }
 
 /// Converts proto role numbers. An unknown role is an error.

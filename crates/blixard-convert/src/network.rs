@@ -8,25 +8,13 @@ use blixard_core::status::ingress::sign_in_bypass;
 use blixard_model::definition::Protocol;
 use blixard_model::network::AddressRange;
 use blixard_model::{Definition, NodeId, TenantName, VmId};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::data::decode_json;
-use super::{ConvertError, node_address, node_name, vm_id};
+use super::data::{json_from, json_to};
+use super::{ConvertError, node_name, parse, parse_optional, vm_id};
 use crate::v1::{self, network_map_change as wire, network_report};
 
 /// How many hosts the text of a port conflict names.
 const HOSTS_NAMED: usize = 5;
-
-/// The JSON of a value, or no text for the default.
-fn json_to<T: Serialize + Default + PartialEq>(value: &T) -> String {
-    // Serialisation cannot fail, because all map keys are strings.
-    if *value == T::default() { String::new() } else { serde_json::to_string(value).unwrap_or_default() }
-}
-
-fn json_from<T: DeserializeOwned + Default>(field: &'static str, json: &str) -> Result<T, ConvertError> {
-    if json.is_empty() { Ok(T::default()) } else { decode_json(field, json) }
-}
 
 /// Encodes a change of the network map.
 pub fn encode_map_change(change: &MapChange) -> v1::NetworkMapChange {
@@ -64,7 +52,7 @@ pub fn encode_map_change(change: &MapChange) -> v1::NetworkMapChange {
 
 /// Decodes a change of the network map.
 pub fn decode_map_change(message: v1::NetworkMapChange) -> Result<MapChange, ConvertError> {
-    let tenant = |name: &String| name.parse().map_err(|error| ConvertError::of("tenants", &error));
+    let tenant = |name: &String| parse("tenants", name);
     let tenants: Vec<TenantName> = message.tenants.iter().map(tenant).collect::<Result<_, _>>()?;
     let mut change =
         MapChange { whole: message.whole, range: address_range(&message.range)?, ..MapChange::default() };
@@ -120,10 +108,7 @@ pub fn decode_network_report(message: v1::NetworkReport) -> Result<NodeReport, C
 
 /// Parses an address range. Empty text means that there is none.
 pub fn address_range(text: &str) -> Result<Option<AddressRange>, ConvertError> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    text.parse().map(Some).map_err(|error| ConvertError::of("range", &error))
+    parse_optional("range", text)
 }
 
 /// Checks that a number fits a TCP or UDP port.
@@ -211,7 +196,7 @@ fn node_from(node: wire::Node) -> Result<MapNode, ConvertError> {
     };
     Ok(MapNode {
         name: node_name(&node.name)?,
-        endpoint: (!node.endpoint.is_empty()).then(|| node_address(&node.endpoint)).transpose()?,
+        endpoint: parse_optional("address", &node.endpoint)?,
         tunnel: node.tunnel.map(tunnel).transpose()?,
         report: decode_network_report(node.report.unwrap_or_default())?,
         is_stale: node.is_stale,
@@ -255,22 +240,19 @@ fn vm_from(vm: &wire::Vm, tenants: &[TenantName]) -> Result<MapVm, ConvertError>
             prefer_local: published.prefer_local,
         })
     };
+    let served = vm.served.iter().map(|(name, port)| Ok((name.clone(), port_number(*port)?)));
     Ok(MapVm {
         address: vm.address.into(),
         node: vm.node.map(NodeId),
         healthy: vm.healthy,
         allow_from: vm.allow_from.iter().map(tenant).collect::<Result<_, _>>()?,
         published: vm.published.iter().map(published).collect::<Result<_, _>>()?,
-        group: (!vm.group.is_empty()).then(|| vm_id(&vm.group)).transpose()?,
+        group: parse_optional("vm", &vm.group)?,
         closed: vm.closed,
-        served: vm
-            .served
-            .iter()
-            .map(|(name, port)| Ok((name.clone(), port_number(*port)?)))
-            .collect::<Result<_, ConvertError>>()?,
+        served: served.collect::<Result<_, ConvertError>>()?,
         limits: json_from("limits", &vm.limits)?,
         details: json_from("details", &vm.details)?,
-        instance_of: (!vm.instance_of.is_empty()).then(|| vm_id(&vm.instance_of)).transpose()?,
+        instance_of: parse_optional("vm", &vm.instance_of)?,
         is_spare: vm.is_spare,
     })
 }
@@ -308,6 +290,7 @@ pub(super) fn example_report() -> NodeReport {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use blixard_core::network::details::VmDetails;
     use prost::Message as _;
 
     use super::*;
@@ -329,10 +312,7 @@ mod tests {
         MapVm {
             instance_of: Some("shop/old".parse().unwrap()),
             is_spare: true,
-            details: blixard_core::network::details::VmDetails {
-                signed_in: [80].into(),
-                ..Default::default()
-            },
+            details: VmDetails { signed_in: [80].into(), ..Default::default() },
             address: Ipv4Addr::new(10, 213, 0, 2),
             node: Some(NodeId(u64::MAX)),
             healthy: true,
@@ -351,17 +331,10 @@ mod tests {
         use blixard_model::definition::Egress;
 
         let bare = MapNode { endpoint: None, tunnel: None, ..node() };
+        let limits = [OutboundLimit { egress: Egress::None, allow_to: [].into(), ipv6: true }].into();
         let vms = [
             ("shop/web", Some(vm(&["ops", "blog"]))),
-            (
-                "shop/db",
-                Some(MapVm {
-                    node: None,
-                    healthy: false,
-                    limits: [OutboundLimit { egress: Egress::None, allow_to: [].into(), ipv6: true }].into(),
-                    ..vm(&["ops"])
-                }),
-            ),
+            ("shop/db", Some(MapVm { node: None, healthy: false, limits, ..vm(&["ops"]) })),
             ("shop/app-0", Some(MapVm { group: Some("shop/app".parse().unwrap()), ..vm(&[]) })),
             ("shop/old", None),
         ];
@@ -401,7 +374,7 @@ mod tests {
         let tenants: Vec<String> = (0..32).map(|number| format!("{number:063}")).collect();
         let id = |number: u32| format!("{number:063}/{number:063}").parse().unwrap();
         let vm = MapVm { group: Some(id(0)), ..vm(&tenants.iter().map(String::as_str).collect::<Vec<_>>()) };
-        let plain = MapVm { details: blixard_core::network::details::VmDetails::default(), ..vm.clone() };
+        let plain = MapVm { details: VmDetails::default(), ..vm.clone() };
         let whole = MapChange {
             whole: true,
             sites: [].into(),

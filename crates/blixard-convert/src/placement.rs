@@ -5,7 +5,7 @@ use blixard_core::scheduler::rebalance::plan::{Move, RebalancePlan, Share};
 use blixard_core::time::UnixMillis;
 use blixard_model::NodeId;
 
-use crate::{ConvertError, v1};
+use crate::{ConvertError, name_or_empty, v1};
 
 /// Converts the protobuf boolean to the cluster's preemption setting.
 pub fn preemption(on: bool) -> Preemption {
@@ -14,7 +14,7 @@ pub fn preemption(on: bool) -> Preemption {
 
 /// Converts a rebalance plan to its client API form.
 pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::RebalanceResponse {
-    let name = |node: &NodeId| state.nodes.get(node).map_or_default(|node| node.name.to_string());
+    let name = |node: &NodeId| name_or_empty(state, *node);
     let share = |share: Share| u32::try_from(share.0).unwrap_or(u32::MAX);
     let moved = |entry: &Move| v1::VmMove {
         vm: entry.vm.to_string(),

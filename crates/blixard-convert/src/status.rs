@@ -1,6 +1,11 @@
-//! Converts the core's statuses to those of the API.
+//! Converts the core's statuses and other plain enums to those of the API.
 
+use blixard_core::data::state::SnapshotReason;
+use blixard_core::deploy::history::GenerationOutcome;
+use blixard_core::model::command::VmChange;
+use blixard_core::model::{Desired, Role};
 use blixard_core::problems::{Problem, Severity, Subject};
+use blixard_core::schedule::backups::BackupHealth;
 use blixard_core::status::deployment::DeploymentStatus;
 use blixard_core::status::gitops::GitopsStatus;
 use blixard_core::status::vm::VmStatus;
@@ -8,9 +13,9 @@ use blixard_core::status::vm::VmStatus;
 use crate::v1;
 
 macro_rules! same_variants {
-    ($function:ident, $name:ident: $($variant:ident)*) => {
+    ($visibility:vis $function:ident, $name:ident: $($variant:ident)*) => {
         /// Returns the API's variant of the same name.
-        pub fn $function(value: $name) -> v1::$name {
+        $visibility fn $function(value: $name) -> v1::$name {
             match value {
                 $($name::$variant => v1::$name::$variant,)*
             }
@@ -18,17 +23,25 @@ macro_rules! same_variants {
     };
 }
 
-same_variants!(vm_status_to, VmStatus:
+same_variants!(pub vm_status_to, VmStatus:
     Pending Fetching Starting Running Healthy Unhealthy Paused Stopping Stopped Succeeded Failed Deleting
 );
-same_variants!(gitops_status_to, GitopsStatus:
+same_variants!(pub gitops_status_to, GitopsStatus:
     Waiting Building Deploying AwaitingPromotion Deployed BuildFailed Failed Reverted Aborted Superseded
     Refused FetchFailed Paused
 );
-same_variants!(deployment_status_to, DeploymentStatus:
+same_variants!(pub deployment_status_to, DeploymentStatus:
     Running Paused AwaitingPromotion Reverting Succeeded Failed Reverted Aborted Superseded
 );
-same_variants!(severity_to, Severity: Warning Critical);
+same_variants!(pub severity_to, Severity: Warning Critical);
+same_variants!(pub(crate) role_to, Role: Server Host Builder);
+same_variants!(pub(crate) desired_to, Desired: Running Stopped);
+same_variants!(pub(crate) vm_change_to, VmChange: Added Changed Unchanged);
+same_variants!(pub(crate) generation_outcome_to, GenerationOutcome:
+    Unproven Healthy Succeeded Failed Reverted
+);
+same_variants!(pub(crate) snapshot_reason_to, SnapshotReason: Request Restore Update Revert);
+same_variants!(pub(crate) backup_health_to, BackupHealth: Waiting Current Failed Overdue Unprotected);
 
 /// Converts a problem.
 pub fn problem_view(problem: Problem) -> v1::Problem {

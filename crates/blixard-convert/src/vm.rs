@@ -1,17 +1,18 @@
 //! Converts VMs to their client API form.
 
-use blixard_core::deploy::history::{self, GenerationOutcome};
+use blixard_core::deploy::history;
 use blixard_core::model::{ClosurePresence, ClusterState, Desired, Generation, Phase, Run, Vm};
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::time::UnixMillis;
 use blixard_core::vm::state::pending::WaitingOn;
-use blixard_model::definition::CheckOptions;
 use blixard_model::{GenerationNumber, NodeId, VmId};
 
+use super::data::json_to;
 use super::event::event_view;
 use super::network::{dns_name, port_views};
-use super::{ConvertError, closure_to};
+use super::status::{desired_to, generation_outcome_to};
+use super::{ConvertError, closure_to, name_or_empty};
 use crate::v1::{self, VmStatus};
 
 /// Decodes a VM's desired state.
@@ -26,38 +27,24 @@ pub fn desired(number: i32) -> Result<Desired, ConvertError> {
     }
 }
 
-pub(crate) fn desired_to(desired: Desired) -> v1::Desired {
-    match desired {
-        Desired::Running => v1::Desired::Running,
-        Desired::Stopped => v1::Desired::Stopped,
-    }
-}
-
-/// Converts a VM to its client API form. `waiting` is the scheduler's latest reason for not placing it.
+/// Converts a VM to its client API form. `waiting` is the scheduler's latest reason for not placing it. The time until
+/// a failed VM's next attempt counts from `now`, if that is given.
 pub fn vm_view(
     state: &ClusterState,
     id: &VmId,
     vm: &Vm,
     waiting: Option<&WaitingOn>,
-) -> Result<v1::Vm, ConvertError> {
-    vm_view_at(state, id, vm, waiting, None)
-}
-
-/// Like [`vm_view`], but the time until a failed VM's next attempt counts from `now`, if that is given.
-pub fn vm_view_at(
-    state: &ClusterState,
-    id: &VmId,
-    vm: &Vm,
-    waiting: Option<&WaitingOn>,
     now: Option<UnixMillis>,
-) -> Result<v1::Vm, ConvertError> {
+) -> v1::Vm {
     let (status, reason) = vm_status(state, id, vm, waiting, now);
     let node = vm.run.host().or(vm.last_host).and_then(|id| state.nodes.get(&id));
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
     let address = state.address_in_use(id);
+    let generations =
+        vm.generations.iter().map(|(&number, generation)| generation_view(state, id, vm, number, generation));
 
-    Ok(v1::Vm {
+    v1::Vm {
         deletion_warnings: Vec::new(),
         data_secrets: Vec::new(),
         snapshot_obstacle: String::new(),
@@ -74,13 +61,9 @@ pub fn vm_view_at(
         flake_name: vm.named.as_ref().map_or_default(|named| named.name.to_string()),
         flake_commit: history::commit_of(state, vm).unwrap_or_default().to_owned(),
         group: vm.rollout.group.as_ref().map_or_default(ToString::to_string),
-        generations: vm
-            .generations
-            .iter()
-            .map(|(number, generation)| generation_view(state, id, vm, *number, generation))
-            .collect(),
+        generations: generations.collect(),
         spec: state.target_spec(vm).map_or_default(|spec| spec.to_legacy().to_json()),
-        check_options: check_options_to(state.check_options(vm, vm.target))?,
+        check_options: json_to(state.check_options(vm, vm.target)),
         failures: vm.failures,
         wishes: vm.desired_state_requests,
         closure_on: closure_locations.nodes.iter().filter_map(name).collect(),
@@ -94,14 +77,7 @@ pub fn vm_view_at(
         address: address.as_ref().map_or_default(ToString::to_string),
         dns_name: address.map_or_default(|_| dns_name(id)),
         ports: state.target_spec(vm).map_or_default(|spec| port_views(state, id, spec)),
-    })
-}
-
-fn check_options_to(options: &CheckOptions) -> Result<String, ConvertError> {
-    if options.is_empty() {
-        return Ok(String::new());
     }
-    serde_json::to_string(options).map_err(|error| ConvertError::of("check_options", &error))
 }
 
 /// Converts the explanation of a VM's placement to its client API form.
@@ -111,9 +87,7 @@ pub fn explanation_view(
     vm: &Vm,
     explanation: &Explanation,
 ) -> v1::ExplainVmResponse {
-    let name = |node: Option<NodeId>| {
-        node.and_then(|node| state.nodes.get(&node)).map_or_default(|node| node.name.to_string())
-    };
+    let name = |node: Option<NodeId>| node.map_or_default(|node| name_or_empty(state, node));
     let waiting = explanation.waiting.as_ref();
     v1::ExplainVmResponse {
         vm: id.to_string(),
@@ -181,13 +155,6 @@ fn generation_view(
     number: GenerationNumber,
     generation: &Generation,
 ) -> v1::Generation {
-    let outcome = match history::outcome(state, id, vm, number) {
-        GenerationOutcome::Unproven => v1::GenerationOutcome::Unproven,
-        GenerationOutcome::Healthy => v1::GenerationOutcome::Healthy,
-        GenerationOutcome::Succeeded => v1::GenerationOutcome::Succeeded,
-        GenerationOutcome::Failed => v1::GenerationOutcome::Failed,
-        GenerationOutcome::Reverted => v1::GenerationOutcome::Reverted,
-    };
     let record = history::added_by(state, generation);
     v1::Generation {
         number: number.0,
@@ -196,7 +163,7 @@ fn generation_view(
         deployment_id: generation.deployment.to_string(),
         at_ms: generation.at.0,
         by: generation.by.map_or_default(|by| by.named(state)),
-        outcome: outcome.into(),
+        outcome: generation_outcome_to(history::outcome(state, id, vm, number)).into(),
         deployment_number: record.map_or(0, |(number, _)| number),
         commit: record.and_then(|(_, record)| record.commit.clone()).unwrap_or_default(),
     }
@@ -209,7 +176,7 @@ fn running_generation(vm: &Vm) -> Option<GenerationNumber> {
     }
 }
 
-/// Returns a VM's status and its reason. `waiting` and `now` are as for [`vm_view_at`], and affect only the reason.
+/// Returns a VM's status and its reason. `waiting` and `now` are as for [`vm_view`], and affect only the reason.
 pub fn vm_status(
     state: &ClusterState,
     id: &VmId,

@@ -19,7 +19,7 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
     let wanted = spec.is_some_and(|spec| spec.volume(&id.name).is_some());
     let in_use = is_current && state.uses(&id.vm, &id.name);
-    let host = state.nodes.get(&volume.node).filter(|_| in_use || volume.rbd.is_none());
+    let host = if in_use || volume.rbd.is_none() { state.nodes.get(&volume.node) } else { None };
     v1::Volume {
         volume: id.to_string(),
         node: host.map_or_default(|host| host.name.to_string()),

@@ -269,7 +269,7 @@ fn unreadable_assignment_affects_only_its_vm() {
         let mut message =
             encode_grant(&grant(Some(6000), GrantContent::Whole(set())), Encoding::Legacy).unwrap();
         let Some(grant::Content::Whole(sent)) = &mut message.content else { panic!() };
-        let of_web = sent.assignments.iter_mut().find(|one| one.vm == vm("web").to_string()).unwrap();
+        let of_web = sent.assignments.iter_mut().find(|entry| entry.vm == vm("web").to_string()).unwrap();
         let Some(assignment::Intent::Run(run)) = &mut of_web.intent else { panic!() };
         change(run);
         let GrantContent::Whole(mut read) = decode_grant(message).unwrap().content else { panic!() };

@@ -132,28 +132,15 @@ fn stamp_from(stamp: Option<&message::Authority>) -> Result<LeaderStamp, Convert
 }
 
 fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
-    let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } =
-        timings;
-    v1::LeaseTimes {
-        heartbeat_ms,
-        lease_ms,
-        grace_ms,
-        silence_ms: heartbeat_timeout_ms,
-        tick_ms,
-        election_ms,
-    }
+    let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, tick_ms, election_ms, .. } = timings;
+    let silence_ms = timings.heartbeat_timeout_ms;
+    v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms }
 }
 
 /// Decodes lease timings without validating them. `apply` checks that they are safe.
 fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
-    let &v1::LeaseTimes {
-        heartbeat_ms,
-        lease_ms,
-        grace_ms,
-        silence_ms: heartbeat_timeout_ms,
-        tick_ms,
-        election_ms,
-    } = timings;
+    let &v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = timings;
+    let heartbeat_timeout_ms = silence_ms;
     LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms }
 }
 
@@ -174,12 +161,12 @@ mod tests {
     fn every_command_round_trips() {
         let stamp = LeaderStamp { incarnation: Incarnation(2), term: 7 };
         let (node, timings) = (NodeId(3), LeaseTimings::default());
-        let admissions = [
+        let eligibilities = [
             Eligibility::Open,
             Eligibility::Cordoned,
             Eligibility::Draining { max_parallel: 2, deadline: None },
+            Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(9)) },
         ];
-        let dated = Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(9)) };
         let mut commands = vec![
             FenceCommand::NodeLost { node, stamp },
             FenceCommand::NodeBack { node, stamp },
@@ -199,12 +186,7 @@ mod tests {
             FenceCommand::Drain { node, max_parallel: 2, within_ms: None, moves_volumes: false },
             FenceCommand::Drain { node, max_parallel: 0, within_ms: Some(0), moves_volumes: true },
         ];
-        commands.extend(
-            admissions
-                .into_iter()
-                .chain([dated])
-                .map(|eligibility| FenceCommand::SetEligibility { node, eligibility }),
-        );
+        commands.extend(eligibilities.map(|eligibility| FenceCommand::SetEligibility { node, eligibility }));
         for command in commands {
             assert_eq!(fence_from(fence_to(&command).unwrap()), Ok(command));
         }

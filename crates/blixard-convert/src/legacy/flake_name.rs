@@ -1,12 +1,9 @@
 //! Converts a flake's name and commit to and from their form in the Raft log.
 
-use blixard_core::model::{FlakeCommit, FlakeName, NamedFlake};
+use blixard_core::model::{FlakeCommit, NamedFlake};
 
 use super::{ConvertError, envelope};
-
-pub(super) fn name_from(name: &str) -> Result<FlakeName, ConvertError> {
-    name.parse().map_err(|error| ConvertError::of("name", &error))
-}
+use crate::parse;
 
 pub(super) fn named_to(named: &NamedFlake) -> envelope::NamedFlake {
     let commit = |FlakeCommit { rev, time, count }| envelope::FlakeCommit { rev, time, count };
@@ -15,7 +12,7 @@ pub(super) fn named_to(named: &NamedFlake) -> envelope::NamedFlake {
 
 pub(super) fn named_from(named: envelope::NamedFlake) -> Result<NamedFlake, ConvertError> {
     let commit = |envelope::FlakeCommit { rev, time, count }| FlakeCommit { rev, time, count };
-    Ok(NamedFlake { name: name_from(&named.name)?, commit: named.commit.map(commit) })
+    Ok(NamedFlake { name: parse("name", &named.name)?, commit: named.commit.map(commit) })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Converts the commands for secrets.
+//! Encodes the commands for secrets.
 
-use blixard_core::model::command::{Command, SecretCommand};
+use blixard_core::model::command::SecretCommand;
 use blixard_model::{SecretId, Sha256Hash};
 
 use super::too_new;
 use crate::v1::envelope;
-use crate::{ConvertError, hash, hash_bytes, secret_id};
+use crate::{ConvertError, hash_bytes};
 
 pub(super) fn secret_to(command: &SecretCommand) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
@@ -32,38 +32,6 @@ pub(super) fn secret_to(command: &SecretCommand) -> Result<envelope::Command, Co
         SecretCommand::RotateApiKey { fingerprint } => To::RotateApiKey(key(fingerprint)),
         _ => return Err(too_new()),
     })
-}
-
-pub(super) fn adopt_key_from(adopt: &envelope::AdoptClusterKey) -> Result<Command, ConvertError> {
-    Ok(Command::Secret(SecretCommand::AdoptKey { fingerprint: hash("fingerprint", &adopt.fingerprint)? }))
-}
-
-pub(super) fn set_secret_from(set: envelope::SetSecret) -> Result<Command, ConvertError> {
-    Ok(Command::Secret(SecretCommand::Set { id: secret_id(&set.secret)?, ciphertext: set.ciphertext }))
-}
-
-pub(super) fn delete_secret_from(delete: &envelope::DeleteSecret) -> Result<Command, ConvertError> {
-    Ok(Command::Secret(SecretCommand::Delete { id: secret_id(&delete.secret)? }))
-}
-
-pub(super) fn set_with_key_from(set: envelope::EncryptedSecret) -> Result<Command, ConvertError> {
-    let (id, key) = (secret_id(&set.secret)?, hash("key", &set.key)?);
-    Ok(Command::Secret(SecretCommand::SetWithKey { id, ciphertext: set.ciphertext, key }))
-}
-
-pub(super) fn reencrypt_from(set: envelope::EncryptedSecret) -> Result<Command, ConvertError> {
-    let (id, key) = (secret_id(&set.secret)?, hash("key", &set.key)?);
-    Ok(Command::Secret(SecretCommand::Reencrypt { id, ciphertext: set.ciphertext, key }))
-}
-
-pub(super) fn rotate_key_from(rotate: &envelope::AdoptClusterKey) -> Result<Command, ConvertError> {
-    Ok(Command::Secret(SecretCommand::RotateKey { fingerprint: hash("fingerprint", &rotate.fingerprint)? }))
-}
-
-pub(super) fn rotate_api_key_from(rotate: &envelope::AdoptClusterKey) -> Result<Command, ConvertError> {
-    Ok(Command::Secret(SecretCommand::RotateApiKey {
-        fingerprint: hash("fingerprint", &rotate.fingerprint)?,
-    }))
 }
 
 /// One command of each kind, for the tests of the log's encoding.

@@ -1,12 +1,10 @@
-//! Converts the commands of tasks.
+//! Encodes the commands of tasks.
 
 use blixard_core::model::command::TaskCommand;
-use blixard_core::time::UnixMillis;
-use blixard_model::GenerationNumber;
 
 use super::too_new;
+use crate::ConvertError;
 use crate::v1::envelope;
-use crate::{ConvertError, vm_id};
 
 pub(super) fn task_to(command: &TaskCommand) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
@@ -23,18 +21,12 @@ pub(super) fn task_to(command: &TaskCommand) -> Result<envelope::Command, Conver
     })
 }
 
-pub(super) fn run_from(run: envelope::RunTask) -> Result<TaskCommand, ConvertError> {
-    Ok(TaskCommand::Run { vm: vm_id(&run.vm)?, arguments: run.arguments })
-}
-
-pub(super) fn fire_from(fire: &envelope::FireTask) -> Result<TaskCommand, ConvertError> {
-    let (generation, due) = (GenerationNumber(fire.generation), UnixMillis(fire.due_ms));
-    Ok(TaskCommand::Fire { vm: vm_id(&fire.vm)?, generation, due })
-}
-
 /// One command of each kind, for the tests of the log's encoding.
 #[cfg(test)]
 pub(super) fn examples() -> [TaskCommand; 4] {
+    use blixard_core::time::UnixMillis;
+    use blixard_model::GenerationNumber;
+
     let vm = || "shop/report".parse().unwrap();
     [
         TaskCommand::Run { vm: vm(), arguments: vec!["--all".to_owned()] },

@@ -1,8 +1,9 @@
 //! Tests that every command round-trips, and that invalid input is rejected without a panic.
 
-mod damage;
 mod envelopes;
 mod size;
+
+use std::mem::discriminant;
 
 use blixard_core::model::command::{
     AdmitNode, Control, DeployRollout, Envelope, FenceCommand, MembershipCommand, PlacementCommand,
@@ -21,7 +22,8 @@ use blixard_model::{
 use prost::Message as _;
 
 use super::*;
-use crate::{ENVELOPE_VERSION, Encoding, decode_envelope, encode_envelope, encode_envelope_as, v1};
+use crate::envelope::ENVELOPE_VERSION;
+use crate::{Encoding, decode_envelope, encode_envelope, encode_envelope_as, v1};
 
 fn vm() -> VmId {
     "shop/web-1".parse().unwrap()
@@ -299,8 +301,9 @@ fn commands() -> Vec<Command> {
 }
 
 fn version_10_commands(others: &[Command]) -> Vec<Command> {
-    let deploys =
-        others.iter().filter_map(|one| if let Command::Deploy(deploy) = one { Some(deploy) } else { None });
+    let deploys = others
+        .iter()
+        .filter_map(|command| if let Command::Deploy(deploy) = command { Some(deploy) } else { None });
     let failed = blixard_core::model::command::DataCommand::EndClusterBackup(Err("full".to_owned()));
     let renew = blixard_core::model::command::IngressCommand::Renew { domain: "a.test".parse().unwrap() };
     let stale = blixard_core::model::StaleEvaluation {
@@ -324,54 +327,12 @@ pub(crate) fn envelope(command: Command) -> Envelope {
     Envelope { request: RequestId([9; 16]), at: UnixMillis(1_700_000_000_000), by: None, command }
 }
 
-/// Numbers the kinds of commands that have a protobuf form.
-fn kind(command: &Command) -> usize {
+/// Distinguishes the kinds of commands that have a protobuf form.
+fn kind(command: &Command) -> String {
     match command {
-        Command::SetNodeKey { .. } => 160,
-        Command::ForgetGenerations { .. } => 161,
-        Command::InitCluster { .. } => 0,
-        Command::RegisterNode { .. } => 1,
-        Command::OpenSession { .. } => 2,
-        Command::Deploy(_) => 3,
-        Command::Place { .. } => 4,
-        Command::Report { .. } => 5,
-        Command::SetDesired { .. } => 6,
-        Command::DeleteVm { .. } => 7,
-        Command::CacheEvaluation(_) => 8,
-        Command::RestartVm { .. } => 9,
-        Command::KillVm { .. } => 500,
-        Command::Network(NetworkCommand::Enable { .. }) => 700,
-        Command::Network(NetworkCommand::AnnounceTunnel { .. }) => 701,
-        Command::Network(NetworkCommand::Report { .. }) => 702,
-        Command::Secret(_) => 800,
-        Command::Access(_) => 900,
-        Command::Task(_) => 1000,
-        Command::Rollout(_) => 1100,
-        Command::Data(_) => 1200,
-        Command::Rehearse(_) => 1201,
-        Command::Ingress(_) => 1300,
-        Command::Automation(_) => 1500,
-        Command::StaleEvaluation { .. } => 1400,
-        Command::Fence(_) => 18,
-        Command::MoveVm { .. } => 19,
-        Command::Volume(_) => 240,
-        Command::Placement(_) => 260,
-        Command::CheckDigest { .. } => 10,
-        Command::AnnounceVersion { .. } => 142,
-        Command::Membership(command) => match command {
-            MembershipCommand::AdoptAuthority { .. } => 11,
-            MembershipCommand::SetAddress { .. } => 12,
-            MembershipCommand::CreateToken { .. } => 13,
-            MembershipCommand::AdmitNode(_) => 14,
-            MembershipCommand::CertifyNode { .. } => 15,
-            MembershipCommand::RemoveNode { .. } => 16,
-            MembershipCommand::ForgetNode { .. } => 17,
-            MembershipCommand::RevokeToken { .. } => 20,
-            MembershipCommand::BeginRotation { .. } => 600,
-            MembershipCommand::ReportRotation { .. } => 601,
-            _ => panic!("{command:?} has no protobuf form"),
-        },
-        _ => panic!("{command:?} has no protobuf form"),
+        Command::Network(command) => format!("network {:?}", discriminant(command)),
+        Command::Membership(command) => format!("membership {:?}", discriminant(command)),
+        _ => format!("{:?}", discriminant(command)),
     }
 }
 

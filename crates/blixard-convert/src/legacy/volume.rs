@@ -5,7 +5,7 @@ use blixard_model::Epoch;
 
 use super::too_new;
 use crate::v1::{self, volume_command as message};
-use crate::{ConvertError, vm_id, volume_id, volume_name};
+use crate::{ConvertError, parse_optional, vm_id, volume_id};
 
 pub(super) fn volume_to(command: &VolumeCommand) -> Result<v1::VolumeCommand, ConvertError> {
     use message::Command as To;
@@ -32,7 +32,7 @@ pub(super) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, C
             VolumeCommand::Delete { volume: volume_id(&delete.volume)?, instance }
         }
         From::Forget(forget) => {
-            let volume = (!forget.name.is_empty()).then(|| volume_name(&forget.name)).transpose()?;
+            let volume = parse_optional("volume", &forget.name)?;
             VolumeCommand::Forget { vm: vm_id(&forget.vm)?, volume }
         }
     })

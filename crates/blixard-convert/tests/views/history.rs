@@ -42,8 +42,9 @@ fn last_change(cluster: &Cluster) -> v1::Event {
 #[test]
 fn generations_have_outcome_and_deployment_number() {
     let cluster = rolled_back();
-    let view = vm_view(&cluster.state, &vm("web"), cluster.vm("web"), None).unwrap();
-    let history: Vec<_> = view.generations.iter().map(|one| (one.deployment_number, one.outcome())).collect();
+    let view = vm_view(&cluster.state, &vm("web"), cluster.vm("web"), None, None);
+    let history: Vec<_> =
+        view.generations.iter().map(|entry| (entry.deployment_number, entry.outcome())).collect();
     assert_eq!(history, [(1, GenerationOutcome::Healthy), (2, GenerationOutcome::Failed)]);
 }
 

@@ -34,12 +34,13 @@ fn rebalance_shows_its_moves_and_the_memory_use_before_and_after() {
     }
     let plan = plan(&cluster.state);
     let view = rebalance_view(&cluster.state, &plan);
-    let moves: Vec<_> = view.moves.iter().map(|one| (one.from.as_str(), one.to.as_str())).collect();
+    let moves: Vec<_> =
+        view.moves.iter().map(|planned| (planned.from.as_str(), planned.to.as_str())).collect();
     let hosts: Vec<_> = view.hosts.iter().map(|host| (host.node.as_str(), host.now, host.then)).collect();
     assert_eq!((moves, view.under_way), (vec![("n1", "n2")], 0));
     assert_eq!(hosts, [("n1", 800, 400), ("n2", 0, 400)]);
 
-    let moves = plan.moves.iter().map(|one| (one.vm.clone(), one.epoch)).collect();
+    let moves = plan.moves.iter().map(|planned| (planned.vm.clone(), planned.epoch)).collect();
     cluster.ok(Command::Placement(PlacementCommand::Rebalance { moves, max_parallel: 1 }));
     assert_eq!(rebalance_view(&cluster.state, &plan).under_way, 1);
 }

@@ -53,7 +53,7 @@ fn deletion_on_a_lost_host_says_how_to_stop_waiting() {
     let mut cluster = placed();
     run_and_stop(&mut cluster);
     cluster.ok(discard("db"));
-    let view = |cluster: &Cluster| vm_view(&cluster.state, &vm("db"), cluster.vm("db"), None).unwrap();
+    let view = |cluster: &Cluster| vm_view(&cluster.state, &vm("db"), cluster.vm("db"), None, None);
     assert_eq!(view(&cluster).status(), VmStatus::Deleting);
     assert_eq!(view(&cluster).reason, "waiting for n1 to delete the VM's files");
     assert!(!data(&cluster).host_lost);

@@ -68,7 +68,7 @@ impl VmApi {
         let view = self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             let waiting = scheduler::waiting_on(state, id, now);
-            Ok::<_, Status>(redacted(state, caller, id, vm_view(state, id, vm, waiting.as_ref(), Some(now))?))
+            Ok::<_, Status>(redacted(state, caller, id, vm_view(state, id, vm, waiting.as_ref(), Some(now))))
         })?;
         let reason = self.server.with_console(self.hosts.as_ref(), id.tenant(), view.reason).await;
         Ok(Vm { reason, ..view })
@@ -153,14 +153,12 @@ impl VmService for VmApi {
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|wanted| wanted == id.tenant()));
             let visible = wanted.filter(|(id, _)| caller.has_role_in(id.tenant()));
-            let vms = visible.map(|(id, vm)| {
-                vm_view(state, id, vm, waiting.get(id), Some(now)).map(|vm| redacted(state, &caller, id, vm))
-            });
-            let vms = vms.collect::<Result<_, _>>()?;
+            let view =
+                |(id, vm)| redacted(state, &caller, id, vm_view(state, id, vm, waiting.get(id), Some(now)));
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
-            Ok::<_, Status>(ListVmsResponse { vms, revision, incarnation })
+            ListVmsResponse { vms: visible.map(view).collect(), revision, incarnation }
         });
-        response.map(Response::new)
+        Ok(Response::new(response))
     }
 
     async fn get(&self, request: Request<GetVmRequest>) -> Reply<Vm> {

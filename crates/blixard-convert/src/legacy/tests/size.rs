@@ -9,9 +9,9 @@ fn single_vm_deployment_overhead_is_under_1_kib() {
     let long = |length: usize| "n".repeat(length);
     // The longest store path name that Nix allows, and the longest VM name without dashes.
     let vm = format!("{}/{}", long(63), long(63));
-    let one = definition(&vm, &long(211), rich_spec());
-    let spec = one.spec.to_legacy().to_json().len();
-    let whole = encode_envelope(&envelope(deploy(TakeOver::Allow, vec![one]))).unwrap().len();
+    let built = definition(&vm, &long(211), rich_spec());
+    let spec = built.spec.to_legacy().to_json().len();
+    let whole = encode_envelope(&envelope(deploy(TakeOver::Allow, vec![built]))).unwrap().len();
     assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
 }
 
@@ -42,8 +42,8 @@ fn sizes_in_both_encodings_are_as_documented() {
 #[test]
 fn overhead_with_cached_evaluation_is_under_1_kib() {
     let name = "n".repeat(40);
-    let one = definition(&format!("{name}/{name}"), &name, rich_spec());
-    let spec = one.spec.to_legacy().to_json().len();
+    let built = definition(&format!("{name}/{name}"), &name, rich_spec());
+    let spec = built.spec.to_legacy().to_json().len();
     let remember = Command::CacheEvaluation(CacheEvaluation {
         name: None,
         key: EvaluationKey(Sha256Hash::of(b"key")),
@@ -51,16 +51,16 @@ fn overhead_with_cached_evaluation_is_under_1_kib() {
             data: DataSettings::default(),
             guarded_paths: [].into(),
             attribute: name,
-            drv: one.drv.clone(),
-            out: one.closure.root.clone(),
-            system: one.system.clone(),
-            spec: one.spec.to_legacy().digest(),
+            drv: built.drv.clone(),
+            out: built.closure.root.clone(),
+            system: built.system.clone(),
+            spec: built.spec.to_legacy().digest(),
             rollout: Rollout::default(),
         }],
         on_failure: OnFailure::default(),
         configurations: None,
     });
-    let commands = [deploy(TakeOver::Allow, vec![one]), remember];
+    let commands = [deploy(TakeOver::Allow, vec![built]), remember];
     let whole: usize =
         commands.into_iter().map(|command| encode_envelope(&envelope(command)).unwrap().len()).sum();
     assert!(whole - spec < 1024, "{} bytes beyond the spec", whole - spec);
