@@ -11,6 +11,7 @@ use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Event, EventKind, Feature, Principal, Subject};
 use crate::time::UnixMillis;
+use crate::vm::apply::report::Reporter;
 
 /// The log position and time of the command being applied, and who requested it.
 #[derive(Debug, Clone, Copy)]
@@ -63,16 +64,16 @@ impl ClusterState {
         self.settle_settings(context);
     }
 
+    /// The context of the latest command, for the changes to a copy of the state that no command makes.
+    pub(crate) fn latest_context(&self, at: UnixMillis) -> ApplyContext {
+        ApplyContext { revision: self.applied.revision(), term: self.applied.term, at, by: None }
+    }
+
     #[cfg(test)]
     pub(crate) fn is_settled(&self, at: UnixMillis) -> bool {
         let mut again = self.clone();
         again.unsettled = self.vms.keys().cloned().collect();
-        again.settle(ApplyContext {
-            revision: self.applied.revision(),
-            term: self.applied.term,
-            at,
-            by: None,
-        });
+        again.settle(self.latest_context(at));
         again.vms.update_index();
         again == *self
     }
@@ -96,8 +97,7 @@ impl ClusterState {
             },
             Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, context),
             Command::Report { node, daemon, sequence, vm, epoch, report } => {
-                let reporter =
-                    crate::vm::apply::report::Reporter { node: *node, daemon: *daemon, sequence: *sequence };
+                let reporter = Reporter { node: *node, daemon: *daemon, sequence: *sequence };
                 self.report(reporter, vm, *epoch, report, context)
             }
             Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, context),

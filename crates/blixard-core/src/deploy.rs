@@ -34,7 +34,7 @@ pub mod spec_diff;
 pub mod state;
 pub mod switch_gaps;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod uncovered_shares;
 pub mod unkept_files;
 pub mod validate;

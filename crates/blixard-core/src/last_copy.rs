@@ -49,11 +49,9 @@ pub fn of_previous_value(state: &ClusterState, id: &SecretId, new_ciphertext: &s
 /// Describes the loss if the VM waits for the snapshot, or if no volume and no other snapshot has some of its data.
 pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Option<String> {
     let snapshot = state.data.snapshots.get(vm)?.get(name).filter(|snapshot| !snapshot.deleting)?;
-    let is_awaited =
-        state.data.holds.get(vm) == Some(&Hold::UnfinishedUpdate(name.clone()))
-            || state.data.trials.get(vm).is_some_and(
-                |trial| matches!(&trial.stage, TrialStage::Unreverted(needed, _) if needed == name),
-            );
+    let stage = state.data.trials.get(vm).map(|trial| &trial.stage);
+    let is_awaited = state.data.holds.get(vm) == Some(&Hold::UnfinishedUpdate(name.clone()))
+        || matches!(stage, Some(TrialStage::Unreverted(needed, _)) if needed == name);
     if is_awaited {
         return Some(format!(
             "snapshot {name} has the only copy of the data of {vm} from before its unfinished update"
@@ -68,9 +66,7 @@ pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Opti
         // A snapshot from before identities has only the volume's name.
         let identity = snapshot.identities.get(volume);
         let is_same = |other| identity.is_none() || other == identity;
-        let in_volume = state
-            .volumes_of(vm)
-            .any(|(other_name, other)| other_name == volume && is_same(other.identity.as_ref()));
+        let in_volume = state.volume_record(vm, volume).is_some_and(|other| is_same(other.identity.as_ref()));
         in_volume && !may_be_damaged
             || state.data.snapshots_of(vm).any(|(other_name, other)| {
                 other_name != name

@@ -1,19 +1,23 @@
-//! Every command and every rejection. [`safety`] checks the invariants over random sequences.
+//! Every command and every rejection, and the set-up that the tests of all subjects share. [`safety`] checks the
+//! invariants over random sequences.
 
 mod event_history;
 mod safety;
 
-use blixard_model::{ClusterId, Epoch, NodeId, RequestId, Revision};
+use blixard_model::definition::{Interface, InterfaceKind};
+use blixard_model::{ClusterId, Epoch, GenerationNumber, NodeId, RequestId, Revision};
 
 use crate::cluster::state::version::SUPPORTED_VERSIONS;
+use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{
     Cluster, daemon, definition, delete, deploy, desired, facts, place, register, report, report_of, session,
     spec, starting, vm,
 };
-use crate::model::command::{Command, Outcome, TakeOver};
+use crate::model::command::{Command, Deploy, Outcome, TakeOver, VmDefinition};
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, Desired, EVENTS_KEPT, REQUESTS_KEPT_MS, REQUESTS_MAX, Resource, Role, Shortage, VmReport,
+    ClusterState, Desired, EVENTS_KEPT, HealthStatus, REQUESTS_KEPT_MS, REQUESTS_MAX, Resource, Role,
+    Shortage, VmReport,
 };
 use crate::time::UnixMillis;
 
@@ -34,6 +38,45 @@ pub(crate) fn scene() -> Cluster {
     cluster.ok(delete("going"));
     cluster.deploy("big", "a", spec(1001));
     cluster
+}
+
+impl Cluster {
+    /// What a host must do with a VM that is assigned to it.
+    #[track_caller]
+    pub(crate) fn intent_on(&self, node: u64, name: &str) -> Intent {
+        assignments_of(&self.state, NodeId(node)).assignments[&vm(name)].intent.clone()
+    }
+
+    /// The placements that the leader would propose at this time.
+    pub(crate) fn placement_commands(&self, now: UnixMillis) -> Vec<Command> {
+        let placements = crate::scheduler::plan(&self.state, now).placements.into_iter();
+        placements.map(|next| Command::Place { vm: next.vm, node: next.node, epoch: next.epoch }).collect()
+    }
+}
+
+/// The contents of the command that deploys these VMs, for tests that change them.
+pub(crate) fn deploy_of(vms: Vec<VmDefinition>) -> Deploy {
+    let Command::Deploy(command) = deploy(vms) else { unreachable!() };
+    command
+}
+
+pub(crate) fn no_answer() -> HealthStatus {
+    HealthStatus::Unhealthy { reason: "no answer".into() }
+}
+
+pub(crate) fn host_failure(generation: u64, reason: &str) -> VmReport {
+    VmReport::HostFailed { generation: GenerationNumber(generation), reason: reason.into() }
+}
+
+pub(crate) fn tap_interface(id: &str, mac: &str) -> Interface {
+    Interface {
+        kind: InterfaceKind::Tap,
+        id: id.to_owned(),
+        mac: mac.to_owned(),
+        bridge: None,
+        multi_queue: false,
+        macvtap: None,
+    }
 }
 
 /// The state without the two fields that even a rejected command changes.
@@ -60,13 +103,11 @@ pub(crate) fn check(command: Command, expected: &Rejection) {
 }
 
 fn other_source(take_over: TakeOver) -> Command {
-    let Command::Deploy(mut other) = deploy(vec![definition("idle", "b", spec(100))]) else { unreachable!() };
-    other.source = "git+https://example.org/others".parse().unwrap();
-    other.take_over = take_over;
-    Command::Deploy(other)
+    let source = "git+https://example.org/others".parse().unwrap();
+    Command::Deploy(Deploy { source, take_over, ..deploy_of(vec![definition("idle", "b", spec(100))]) })
 }
 
-pub(crate) fn no_room_on_n1(name: &str, shortage: crate::model::Shortage) -> Rejection {
+pub(crate) fn no_room_on_n1(name: &str, shortage: Shortage) -> Rejection {
     Rejection::InsufficientCapacity { vm: vm(name), node: NodeId(1), name: Some("n1".to_owned()), shortage }
 }
 
@@ -93,11 +134,7 @@ fn placement_needs_host_capacity_and_wanted_vm() {
     check(place("idle", 4, 1), &Rejection::NotAHost { node: NodeId(4) });
     check(place("halted", 1, 1), &Rejection::NotWanted { vm: vm("halted") });
     let shortage = Shortage { resource: Resource::MemoryMib, needed: 1001, free: 800 };
-    let (vm, node) = (vm("big"), NodeId(1));
-    check(
-        place("big", 1, 1),
-        &Rejection::InsufficientCapacity { vm, node, name: Some("n1".to_owned()), shortage },
-    );
+    check(place("big", 1, 1), &no_room_on_n1("big", shortage));
 }
 
 #[test]
@@ -120,14 +157,14 @@ fn placement_must_use_next_epoch() {
 
 #[test]
 fn report_needs_current_daemon_host_and_epoch() {
-    for said in [VmReport::Stopped, starting(1)] {
+    for vm_report in [VmReport::Stopped, starting(1)] {
         let stale = |node| Rejection::StaleSession { node: NodeId(node) };
-        check(report_of(1, daemon(1, 2), "placed", 1, said.clone()), &stale(1));
-        check(report_of(2, daemon(1, 1), "placed", 1, said.clone()), &stale(2));
-        check(report_of(4, daemon(4, 1), "placed", 1, said.clone()), &stale(4));
+        check(report_of(1, daemon(1, 2), "placed", 1, vm_report.clone()), &stale(1));
+        check(report_of(2, daemon(1, 1), "placed", 1, vm_report.clone()), &stale(2));
+        check(report_of(4, daemon(4, 1), "placed", 1, vm_report.clone()), &stale(4));
         for (name, node, epoch) in [("placed", 1, 0), ("placed", 1, 2), ("placed", 2, 1), ("idle", 1, 0)] {
             let other = Rejection::OtherEpoch { vm: vm(name), node: NodeId(node), epoch: Epoch(epoch) };
-            check(report(node, name, epoch, said.clone()), &other);
+            check(report(node, name, epoch, vm_report.clone()), &other);
         }
     }
 }
@@ -266,12 +303,12 @@ fn rate_limited_request_succeeds_on_retry() {
         cluster.state.requests.remember(other, Ok(Outcome::Unchanged));
     }
     cluster.at = UnixMillis(cluster.at.0 + REQUESTS_KEPT_MS / 2);
-    let wish = || deploy(vec![definition("web", "a", spec(100))]);
-    assert_eq!(cluster.apply_as(call, wish()), Err(Rejection::TooManyCalls));
+    let command = || deploy(vec![definition("web", "a", spec(100))]);
+    assert_eq!(cluster.apply_as(call, command()), Err(Rejection::TooManyCalls));
     assert!(cluster.state.vms.is_empty());
     // The other outcomes have expired by then. A stored rejection would not have.
     cluster.at = UnixMillis(cluster.at.0 + REQUESTS_KEPT_MS / 2 + 10_001);
-    assert!(cluster.apply_as(call, wish()).is_ok());
+    assert!(cluster.apply_as(call, command()).is_ok());
 }
 
 #[test]

@@ -14,7 +14,6 @@ mod rename;
 mod shares;
 mod snapshot;
 mod trial;
-mod undo;
 pub(crate) mod volume;
 
 use blixard_model::{DaemonId, NodeId, OperationId, VmId};
@@ -146,44 +145,31 @@ impl ClusterState {
         report: &DataReport,
         context: ApplyContext,
     ) -> Result<(), Rejection> {
-        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
-            return Err(Rejection::StaleSession { node });
-        }
+        self.check_session(node, daemon)?;
         match report {
-            DataReport::Inventory(images) => {
-                self.record_inventory(node, images, context);
-                Ok(())
-            }
-            DataReport::Portable(directories) => {
-                self.record_portable(node, directories, context);
-                Ok(())
-            }
-            DataReport::Imported(volume) => {
-                self.record_import(node, volume, context);
-                Ok(())
-            }
+            DataReport::Inventory(images) => self.record_inventory(node, images, context),
+            DataReport::Portable(directories) => self.record_portable(node, directories, context),
+            DataReport::Imported(volume) => self.record_import(node, volume, context),
             DataReport::Measured { volume, size_mib, files } => {
-                Ok(self.record_share_size(volume, node, *size_mib, *files, context)?)
+                self.record_share_size(volume, node, *size_mib, *files, context)?;
             }
-            DataReport::Filling { vm, size_mib } => {
-                Ok(self.grow_filling_volume(vm, node, *size_mib, context)?)
-            }
+            DataReport::Filling { vm, size_mib } => self.grow_filling_volume(vm, node, *size_mib, context)?,
             DataReport::RbdGone { volume, instance } => {
-                self.volume_gone(&volume.vm, &volume.name, node, *instance, context).map(drop)
+                self.volume_gone(&volume.vm, &volume.name, node, *instance, context)?;
             }
-            DataReport::SnapshotGone { vm, snapshot } => Ok(self.snapshot_gone(vm, snapshot, node, context)?),
+            DataReport::SnapshotGone { vm, snapshot } => self.snapshot_gone(vm, snapshot, node, context)?,
             DataReport::Phase { operation, phase, status } => {
                 let mut open = self.data.operations.values();
                 let found = open.find(|open| open.id == *operation && may_report(open, node, *phase, status));
                 let vm = found.ok_or(Refused::Outdated)?.vm.clone();
                 if let (OperationPhase::Comparing, PhaseStatus::Done(result)) = (phase, status) {
                     self.compare_closure(&vm, node, result.closure_digest.ok_or(Refused::Outdated)?, context);
-                    return Ok(());
+                } else {
+                    self.report_phase(&vm, status, context)?;
                 }
-                Ok(self.report_phase(&vm, status, context)?)
             }
         }
+        Ok(())
     }
 
     pub(crate) fn note_data(&mut self, id: &VmId, change: DataChange, context: ApplyContext) {

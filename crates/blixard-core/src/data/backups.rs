@@ -47,7 +47,10 @@ impl ListedBackup {
     }
 
     fn original(&self) -> Option<DataId> {
-        Some(DataId::original(self.cluster.filter(|_| self.identities.is_empty())?, self.vm.as_ref()?))
+        if !self.identities.is_empty() {
+            return None;
+        }
+        Some(DataId::original(self.cluster?, self.vm.as_ref()?))
     }
 
     pub fn identity_of(&self, volume: &VolumeName) -> Option<DataId> {

@@ -18,54 +18,27 @@ use crate::time::UnixMillis;
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum DataCommand {
     /// The outcome is `Begun`.
-    Begin {
-        vm: VmId,
-        request: OperationRequest,
-    },
+    Begin { vm: VmId, request: OperationRequest },
     /// Ends an operation that is not committed. With a reason, it counts as failed.
-    Cancel {
-        operation: OperationId,
-        failure: Option<String>,
-    },
-    DeleteSnapshot {
-        vm: VmId,
-        name: SnapshotName,
-    },
-    Report {
-        node: NodeId,
-        daemon: DaemonId,
-        report: DataReport,
-    },
+    Cancel { operation: OperationId, failure: Option<String> },
+    /// Orders its host to delete the images. The record stays until the host has reported that.
+    DeleteSnapshot { vm: VmId, name: SnapshotName },
+    /// It is rejected unless `daemon` has the host's current session.
+    Report { node: NodeId, daemon: DaemonId, report: DataReport },
     /// Records that a VM's scheduled backup could not begin.
-    MissBackup {
-        vm: VmId,
-        reason: String,
-    },
+    MissBackup { vm: VmId, reason: String },
     /// The same for its scheduled verification.
-    MissVerification {
-        vm: VmId,
-        reason: String,
-    },
+    MissVerification { vm: VmId, reason: String },
     /// Records the time of the cluster's scheduled backup, or why it has failed.
     EndClusterBackup(Result<UnixMillis, String>),
     /// Records why its expired backups could not be removed.
     EndClusterRetention(Option<String>),
     /// Records the result of a task for a repository, with the time at which it began.
-    EndUpkeep {
-        key: String,
-        task: UpkeepTask,
-        attempt: Attempt,
-    },
+    EndUpkeep { key: String, task: UpkeepTask, attempt: Attempt },
     /// Lets a VM start that waits for a decision about its data.
-    Choose {
-        vm: VmId,
-        choice: DataChoice,
-    },
+    Choose { vm: VmId, choice: DataChoice },
     /// Lets a VM that does not run leave the host of its shares, for this host or for any.
-    ReleaseShares {
-        vm: VmId,
-        to: Option<NodeId>,
-    },
+    ReleaseShares { vm: VmId, to: Option<NodeId> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,19 +118,11 @@ pub struct Download {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum DataReport {
     /// It is rejected unless the operation is still in this phase.
-    Phase {
-        operation: OperationId,
-        phase: OperationPhase,
-        status: PhaseStatus,
-    },
-    RbdGone {
-        volume: VolumeId,
-        instance: blixard_model::Epoch,
-    },
-    SnapshotGone {
-        vm: VmId,
-        snapshot: SnapshotKey,
-    },
+    Phase { operation: OperationId, phase: OperationPhase, status: PhaseStatus },
+    /// The host has deleted this instance of a volume from Ceph.
+    RbdGone { volume: VolumeId, instance: blixard_model::Epoch },
+    /// The host has deleted the images of a snapshot, as it was ordered to.
+    SnapshotGone { vm: VmId, snapshot: SnapshotKey },
     /// Some of the local volumes that the host had when its daemon started.
     Inventory(Vec<FoundVolume>),
     /// The shared directories that are the same on all hosts.
@@ -165,16 +130,9 @@ pub enum DataReport {
     /// A disk has been imported, and replaces the volume's data at the VM's next start.
     Imported(VolumeId),
     /// The space that the files of a share take, and their number. Sent only from state machine version 13.
-    Measured {
-        volume: VolumeId,
-        size_mib: u64,
-        files: u64,
-    },
+    Measured { volume: VolumeId, size_mib: u64, files: u64 },
     /// The guest has nearly filled its growing volume, which has this size. Sent only from state machine version 13.
-    Filling {
-        vm: VmId,
-        size_mib: u64,
-    },
+    Filling { vm: VmId, size_mib: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

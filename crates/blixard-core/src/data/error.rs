@@ -6,7 +6,7 @@ use blixard_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::state::SNAPSHOTS_MAX;
+use super::state::{Operation, SNAPSHOTS_MAX};
 use crate::vm::state::pending::RefusalReason;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -102,6 +102,12 @@ pub enum DataRejection {
     SameVm { vm: VmId },
     #[error("VM {vm} declares none of the volumes that would be copied: {volumes}")]
     NoCommonVolume { vm: VmId, volumes: String },
+}
+
+impl DataRejection {
+    pub(crate) fn busy(vm: &VmId, open: &Operation) -> Self {
+        Self::Busy { vm: vm.clone(), operation: open.id, kind: open.noun().to_owned() }
+    }
 }
 
 /// Why a VM or a volume cannot be renamed.

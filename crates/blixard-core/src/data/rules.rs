@@ -9,7 +9,6 @@ pub(crate) mod places;
 mod rehearsal;
 mod restore;
 mod trial;
-mod undo;
 pub mod volumes;
 
 use std::collections::BTreeMap;
@@ -17,11 +16,11 @@ use std::path::Path;
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::Hypervisor;
-use blixard_model::{Backing, NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, NodeId, RepositoryName, SnapshotName, TenantName, VmId, VolumeName};
 
 use super::state::{
-    CopyProgress, CopySource, Identities, Image, Images, Operation, OperationKind, OperationPhase,
-    Repository, SNAPSHOTS_MAX, Snapshot,
+    CopyProgress, CopySource, Identities, Images, Operation, OperationKind, OperationPhase, Repository,
+    SNAPSHOTS_MAX, Snapshot, volume_id,
 };
 use crate::access::state::QuotaResource;
 use crate::model::command::{DeployRollout, OperationRequest};
@@ -75,11 +74,9 @@ impl ClusterState {
                 let is_pinned = matches!(request, OperationRequest::PinnedBackup { .. });
                 let kind = OperationKind::Backup { repository, initializes, uploaded: None, is_pinned };
                 let operation = self.plan_capture(id, kind, |_| true)?;
-                operation
-                    .node
-                    .filter(|_| is_pinned)
-                    .map(|node| self.check_host_has_identities(node))
-                    .transpose()?;
+                if is_pinned && let Some(node) = operation.node {
+                    self.check_host_has_identities(node)?;
+                }
                 Ok(operation)
             }
             OperationRequest::RestoreSnapshot { name, generation } => {
@@ -101,9 +98,7 @@ impl ClusterState {
             return Err(Refused::Unsupported.into());
         }
         if let Some(open) = self.data.operations.get(id) {
-            return Err(
-                Refused::Busy { vm: id.clone(), operation: open.id, kind: open.noun().to_owned() }.into()
-            );
+            return Err(Refused::busy(id, open).into());
         }
         if self.vms.get(id).is_some_and(|vm| vm.deletion == Deletion::Requested) {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
@@ -145,26 +140,22 @@ impl ClusterState {
         select: impl Fn(&VolumeName) -> bool,
     ) -> Result<(NodeId, Images), Rejection> {
         // A path that the VM no longer declares is the user's again, or an ordinary share.
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(id);
         let is_left = |image: &str| {
             Backing::decode(image).is_in_place()
                 && spec.is_some_and(|spec| spec.places().all(|place| place != Backing::decode(image)))
         };
-        let created =
-            self.volumes_of(id).filter(|(_, volume)| !is_left(&volume.image)).filter(|(name, volume)| {
-                volume.made == Creation::Created
-                    && volume.disposition == VolumeDisposition::Keep
-                    && select(name)
-            });
+        let created = self.volumes_of(id).filter(|(name, volume)| {
+            let has_data = volume.made == Creation::Created && volume.disposition == VolumeDisposition::Keep;
+            has_data && !is_left(&volume.image) && select(name)
+        });
         let (mut node, mut images) = (None, Images::new());
         for (name, volume) in created {
             let host = self.host_for(id, name, volume);
             if *node.get_or_insert(host) != host {
                 return Err(Refused::OnSeveralHosts { vm: id.clone() }.into());
             }
-            let image =
-                Image { image: volume.image.clone(), size_mib: volume.size_mib, instance: volume.instance };
-            images.insert(name.clone(), image);
+            images.insert(name.clone(), volume.to_image());
         }
         match node {
             Some(node) => Ok((node, images)),
@@ -212,9 +203,9 @@ impl ClusterState {
         volume: &VolumeName,
         snapshot: Option<&SnapshotName>,
     ) -> Result<Operation, Rejection> {
-        let unknown = || VolumeRejection::Unknown { id: VolumeId { vm: id.clone(), name: volume.clone() } };
+        let unknown = || VolumeRejection::Unknown { id: volume_id(id, volume) };
         let Some(name) = snapshot else {
-            self.volumes_of(id).find(|(name, _)| *name == volume).ok_or_else(unknown)?;
+            self.volume_record(id, volume).ok_or_else(unknown)?;
             return self.plan_capture(id, OperationKind::Export, |name| name == volume);
         };
         let snapshot = self.known_snapshot(id, name)?;
@@ -222,9 +213,7 @@ impl ClusterState {
         let operation =
             self.new_operation(id, OperationKind::Export, CopySource::Snapshot { name: name.clone() });
         // The volume may have had another name in the snapshot.
-        let renamed = self
-            .reading(operation.clone(), snapshot.node, &snapshot.volumes, &snapshot.identities)?
-            .stored_as;
+        let renamed = self.operation_on_snapshot(id, OperationKind::Export, name, snapshot)?.stored_as;
         let volume = renamed.get(volume).unwrap_or(volume);
         let image = snapshot.volumes.get(volume).ok_or_else(unknown)?;
         Ok(Operation {
@@ -275,19 +264,34 @@ impl ClusterState {
 
     /// Whether the cluster and a host's daemon both have a feature.
     pub fn host_has(&self, node: NodeId, feature: Feature) -> bool {
-        let session = self.nodes.get(&node).and_then(|host| host.session.as_ref());
-        self.has(feature) && session.is_some_and(|open| open.facts.machine_version.has(feature))
+        self.has(feature)
+            && self.host_session(node).is_some_and(|open| open.facts.machine_version.has(feature))
+    }
+
+    /// The host, if its daemon is known to lack a feature.
+    fn host_lacking(&self, node: NodeId, feature: Feature) -> Option<&Node> {
+        let host = self.nodes.get(&node)?;
+        (!host.session.as_ref()?.facts.machine_version.has(feature)).then_some(host)
+    }
+
+    /// Fails if a host's daemon is known to lack a feature.
+    pub fn check_host_has(&self, node: NodeId, feature: Feature) -> Result<(), Refused> {
+        let old = self.host_lacking(node, feature);
+        old.map_or(Ok(()), |host| Err(Refused::HostLacksFeature { node: host.name.clone() }))
+    }
+
+    pub(crate) fn check_host_has_identities(&self, node: NodeId) -> Result<(), Refused> {
+        self.check_host_has(node, Feature::DataIdentity)
     }
 
     /// An older host would ignore the operation.
     pub(crate) fn check_host_version(&self, node: NodeId) -> Result<(), Refused> {
-        let is_old = |host: &&Node| {
-            host.session.as_ref().is_some_and(|open| !open.facts.machine_version.has(Feature::Operations))
-        };
-        self.nodes
-            .get(&node)
-            .filter(is_old)
-            .map_or(Ok(()), |host| Err(Refused::OldHost { node: host.name.clone() }))
+        let old = self.host_lacking(node, Feature::Operations);
+        old.map_or(Ok(()), |host| Err(Refused::OldHost { node: host.name.clone() }))
+    }
+
+    fn disk_capacity_mib(&self, node: NodeId) -> Option<u64> {
+        self.host_session(node)?.facts.capacity().disk_mib
     }
 
     /// Checks that `wanted_mib` more fit on the operation's host and into the tenant's quota, once `freed_mib` are gone.
@@ -307,11 +311,8 @@ impl ClusterState {
                 return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota }.into());
             }
         }
-        let Some((node, host)) = operation.node.and_then(|node| Some((node, self.nodes.get(&node)?))) else {
-            return Ok(());
-        };
-        let Some(capacity) = host.session.as_ref().and_then(|session| session.facts.capacity().disk_mib)
-        else {
+        let Some(node) = operation.node else { return Ok(()) };
+        let Some((host, capacity)) = self.nodes.get(&node).zip(self.disk_capacity_mib(node)) else {
             return Ok(());
         };
         let used = self.usage(node).disk_mib.saturating_sub(freed_mib);
@@ -331,22 +332,14 @@ impl ClusterState {
         named.try_for_each(|(id, backup)| self.usable_repository(id.tenant(), &backup.to).map(drop))
     }
 
-    fn declared_repository(
-        &self,
-        tenant: &TenantName,
-        name: &RepositoryName,
-    ) -> Result<&Repository, Refused> {
-        let found = self.data.policy.repository(tenant, name);
-        found.ok_or_else(|| Refused::UnknownRepository { tenant: tenant.clone(), name: name.clone() })
-    }
-
     /// A repository whose secrets are set.
     pub fn usable_repository(
         &self,
         tenant: &TenantName,
         name: &RepositoryName,
     ) -> Result<&Repository, Refused> {
-        let repository = self.declared_repository(tenant, name)?;
+        let unknown = || Refused::UnknownRepository { tenant: tenant.clone(), name: name.clone() };
+        let repository = self.data.policy.repository(tenant, name).ok_or_else(unknown)?;
         match repository.secrets(tenant).find(|secret| !self.secrets.values.contains_key(secret)) {
             Some(secret) => Err(Refused::NoSecret { secret }),
             None => Ok(repository),
@@ -357,9 +350,7 @@ impl ClusterState {
 /// Only an image can leave its host.
 fn check_only_images(export: &Operation) -> Result<(), Rejection> {
     let share = export.volumes.iter().find(|(_, volume)| volume.backing().is_directory());
-    share.map_or(Ok(()), |(name, _)| {
-        Err(VolumeRejection::IsShare { id: VolumeId { vm: export.vm.clone(), name: name.clone() } }.into())
-    })
+    share.map_or(Ok(()), |(name, _)| Err(VolumeRejection::IsShare { id: volume_id(&export.vm, name) }.into()))
 }
 
 /// The size of the largest volume that can be backed up.
@@ -369,9 +360,11 @@ const STEP_MIN_MIB: u64 = 16;
 
 impl ClusterState {
     pub(crate) fn growing_volume(&self, id: &VmId) -> Option<(VolumeName, &Volume)> {
-        let records = self.volumes.get(id).filter(|_| self.has(Feature::GrowingVolumes))?;
-        let name = self.target_spec(self.vms.get(id)?)?.runner.growing_volume.clone()?;
-        records.get(&name).map(|record| (name, record))
+        if !self.has(Feature::GrowingVolumes) {
+            return None;
+        }
+        let name = self.target_spec_of(id)?.runner.growing_volume.as_ref()?;
+        Some((name.clone(), self.volume_record(id, name)?))
     }
 
     /// The size that the VM's growing volume can get now: twice its own, or else what its host and its tenant have left.
@@ -386,17 +379,13 @@ impl ClusterState {
         let tenant = id.tenant();
         let in_quota =
             self.disk_quota_mib(tenant).map(|quota| quota.saturating_sub(self.disk_use_mib(tenant)));
-        let on_host = volume.stored_on().and_then(|node| {
-            let capacity = self.nodes.get(&node)?.session.as_ref()?.facts.capacity().disk_mib?;
-            Some(capacity.saturating_sub(self.usage(node).disk_mib))
-        });
+        let free_on = |node| Some(self.disk_capacity_mib(node)?.saturating_sub(self.usage(node).disk_mib));
+        let on_host = volume.stored_on().and_then(free_on);
         let limits = [in_quota, on_host, Some(SIZE_MAX_MIB.saturating_sub(volume.size_mib))];
         let step = limits.into_iter().flatten().fold(volume.size_mib, u64::min);
         (step >= STEP_MIN_MIB).then_some(volume.size_mib + step)
     }
-}
 
-impl ClusterState {
     /// Returns the volume and the path in it, or else the path of each volume.
     ///
     /// A volume whose mount point is unknown is at `/NAME`, or at `/` if it is the only one.

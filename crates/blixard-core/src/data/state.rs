@@ -5,7 +5,6 @@ mod backup;
 mod identity;
 mod moves;
 mod operation;
-mod protection;
 mod repository;
 pub(crate) mod sharing;
 mod snapshot;
@@ -13,14 +12,15 @@ pub(crate) mod volume;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use blixard_model::settings::DataSettings;
+use blixard_model::settings::{Backup, DataSettings};
 use blixard_model::{Epoch, GenerationNumber, NodeId, OperationId, SnapshotName, VmId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use crate::model::ClusterState;
 use crate::time::UnixMillis;
 pub use backup::{
-    Attempt, BackupFailure, BackupStatus, Protected, StoredBackup, Upkeep, UpkeepTask, Uploaded,
+    Attempt, BackupFailure, BackupStatus, LastBackup, LocalBackup, Medium, Protected, StoredBackup,
+    Unprotected, Upkeep, UpkeepTask, Uploaded,
 };
 pub(crate) use identity::declares;
 pub use identity::{DataId, FoundVolume, Hold, Identities, Lineage, NameSpan};
@@ -29,11 +29,11 @@ pub use operation::{
     CopyProgress, CopySource, Image, Images, Operation, OperationEnd, OperationKind, OperationPhase,
     OperationResult, Rename,
 };
-pub use protection::{LastBackup, LocalBackup, Medium, Unprotected};
 pub use repository::{
     Backend, BackupPolicy, CLUSTER_TENANT, ClusterBackup, Repositories, Repository, RepositoryCheck,
 };
 pub use snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotKey, SnapshotReason, Trial, TrialStage};
+pub(crate) use volume::volume_id;
 
 /// Number of ended operations whose records are kept.
 pub const OPERATIONS_KEPT: usize = 200;
@@ -105,6 +105,16 @@ impl Data {
         self.snapshots.get(vm)?.get(name).filter(|snapshot| !snapshot.deleting)
     }
 
+    /// The VM's `backup` setting in force.
+    pub(crate) fn backup_setting(&self, vm: &VmId) -> Option<&Backup> {
+        self.protected.get(vm)?.settings.backup.as_ref()
+    }
+
+    /// Whether the VM has `update.rollbackData`, by its flake or by default.
+    pub(crate) fn has_trials(&self, vm: &VmId) -> bool {
+        self.protected.get(vm).is_some_and(|protected| protected.settings.has_trials())
+    }
+
     /// The VMs that have snapshots or an operation. Some may be listed twice.
     pub(crate) fn owners(&self) -> impl Iterator<Item = &VmId> {
         self.snapshots.keys().chain(self.operations.keys())
@@ -143,6 +153,6 @@ impl ClusterState {
         let mut operations = self.data.operations.values();
         // An update may wait for a committed operation of another kind before its own can begin.
         let waits = self.data.trials.get(vm).is_some_and(Trial::holds_vm);
-        operations.find(|operation| operation.holds(vm) || waits && operation.vm == *vm)
+        operations.find(|operation| operation.holds_vm(vm) || waits && operation.vm == *vm)
     }
 }

@@ -16,13 +16,14 @@ use crate::model::{
     InPartition, NamedFlake, Node, Restart, Role, Run, SourceId, Standbys, TaskState, Unplaced, Vm,
     VmRollout,
 };
+use crate::rollout::rules::specs_by_id;
 use crate::rules::refuse_first;
 use crate::scheduler::frozen;
 
 impl ClusterState {
     pub(crate) fn deploy(&mut self, deploy: &Deploy, context: ApplyContext) -> Result<Outcome, Rejection> {
         // This comes first, because the other rejections describe the tenant's VMs, volumes and secrets.
-        self.check_deployer(deploy.vms.iter().map(|definition| &definition.vm), context.by)?;
+        self.check_deployer(deploy.vm_ids(), context.by)?;
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
         let mut prepared = self.with_outgoing(deploy, context)?;
@@ -51,7 +52,7 @@ impl ClusterState {
             self.check_surges(&deploy.vms)?;
         }
         self.check_repositories(&deploy.rollout)?;
-        self.check_routes(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout)?;
+        self.check_routes(deploy.vm_ids(), &deploy.rollout)?;
         let declared = self.declarations(deploy, departing);
         if !leaving.is_empty() {
             let mut then = self.clone();
@@ -68,13 +69,10 @@ impl ClusterState {
         let vms = self.define_all(deploy, &declared, context);
         self.inherit_desired(&deploy.rollout.data, context);
         for DeployedVm { vm, .. } in vms.iter().filter(|deployed| deployed.change == VmChange::Added) {
+            let inherits_desired =
+                |old: &VmId| self.vms.contains_key(old) || !self.has(Feature::SettingsHistory);
             if self.data.settings.get(vm).is_some_and(|settings| settings.starts_stopped)
-                && !deploy
-                    .rollout
-                    .data
-                    .renames
-                    .get(vm)
-                    .is_some_and(|old| self.vms.contains_key(old) || !self.has(Feature::SettingsHistory))
+                && !deploy.rollout.data.renames.get(vm).is_some_and(inherits_desired)
             {
                 drop(self.set_desired(vm, Desired::Stopped, context));
             }
@@ -103,7 +101,7 @@ impl ClusterState {
     /// Checks that these definitions can become the targets of their VMs. Returns the VMs that must leave their hosts.
     pub(crate) fn check_definitions(&self, vms: &[VmDefinition]) -> Result<Vec<VmId>, Rejection> {
         self.check_volumes(vms)?;
-        let defined = vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
+        let defined = specs_by_id(vms);
         self.check_tenant_limits(&defined)?;
         refuse_first(self.growth_refusals(&defined))?;
         refuse_first(self.conflicts(vms))?;
@@ -113,7 +111,7 @@ impl ClusterState {
 
     /// What these definitions ask for, and another VM or the cluster already has.
     pub(crate) fn conflicts(&self, vms: &[VmDefinition]) -> Vec<Rejection> {
-        let defined = vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
+        let defined = specs_by_id(vms);
         let mut found = self.claim_conflicts(&defined);
         found.extend(self.overlaps(&defined).into_iter().map(Rejection::from));
         found.extend(self.network_refusals(vms).into_iter().map(Rejection::from));
@@ -123,7 +121,7 @@ impl ClusterState {
 
     /// The deployment's flake. Its name is ignored before version 6, as it is by servers that cannot read it.
     pub(crate) fn flake_of<'a>(&self, deploy: &'a Deploy) -> FlakeIdentity<'a> {
-        let named = deploy.named.as_ref().filter(|_| self.has(Feature::FlakeName));
+        let named = if self.has(Feature::FlakeName) { deploy.named.as_ref() } else { None };
         FlakeIdentity { source: &deploy.source, named }
     }
 
@@ -132,7 +130,7 @@ impl ClusterState {
     fn adopt_unnamed(&mut self, deploy: &Deploy, context: ApplyContext) {
         let flake = self.flake_of(deploy);
         let Some(named) = flake.named else { return };
-        let scope = self.flake_scope(deploy.vms.iter().map(|definition| &definition.vm));
+        let scope = self.flake_scope(deploy.vm_ids());
         let in_scope = self.vms.iter().filter(|(id, vm)| {
             vm.named.is_none() && scope.contains(id) && self.belongs_to(vm, flake, context.by)
         });
@@ -149,14 +147,16 @@ impl ClusterState {
     pub(crate) fn check_builder(&self, deploy: &Deploy) -> Result<(), Rejection> {
         let builds = |node: &Node| node.roles.contains(&Role::Builder);
         let Some(signature) = &deploy.builder else {
-            let keyed = self.nodes.values().any(|node| builds(node) && node.key.is_some());
-            return if keyed { Err(Rejection::NotSigned) } else { Ok(()) };
+            let has_keys = self.nodes.values().any(|node| builds(node) && node.key.is_some());
+            return if has_keys { Err(Rejection::NotSigned) } else { Ok(()) };
         };
         let node = signature.node;
         let builder = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        let key = builder.key.filter(|_| builds(builder)).ok_or(Rejection::NotABuilder { node })?;
-        let good = signature::verify(key, &signature::statement(deploy.deployment, &deploy.vms), signature);
-        if good { Ok(()) } else { Err(Rejection::BadSignature { node }) }
+        let key = if builds(builder) { builder.key } else { None };
+        let key = key.ok_or(Rejection::NotABuilder { node })?;
+        let is_valid =
+            signature::verify(key, &signature::statement(deploy.deployment, &deploy.vms), signature);
+        if is_valid { Ok(()) } else { Err(Rejection::BadSignature { node }) }
     }
 
     fn check_deploy(&self, deploy: &Deploy) -> Result<(), Rejection> {
@@ -186,11 +186,7 @@ impl ClusterState {
         if present.deletion == Deletion::Requested {
             return Err(Rejection::BeingDeleted { vm: vm.clone() });
         }
-        if !flake.matches(present.flake()) && take_over == TakeOver::Refuse {
-            let (owner, source_id) = (present.flake().label(), flake.label());
-            return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
-        }
-        Ok(())
+        check_flake(vm, present, flake, take_over)
     }
 
     /// Rejects a VM's deletion if another flake has taken the VM over since the caller evaluated the flake that it is
@@ -209,12 +205,8 @@ impl ClusterState {
     /// Rejects the deletion of a VM that was deployed after `base_revision`. The caller may have evaluated an older
     /// commit of the flake that lacks the VM.
     pub(crate) fn check_seen(&self, vm: &VmId, base_revision: Option<Revision>) -> Result<(), Rejection> {
-        let present = self.vms.get(vm).zip(base_revision);
-        let Some((generation, newest)) =
-            present.and_then(|(present, base_revision)| present.newer_than(base_revision))
-        else {
-            return Ok(());
-        };
+        let unseen = base_revision.and_then(|revision| self.vms.get(vm)?.newer_than(revision));
+        let Some((generation, newest)) = unseen else { return Ok(()) };
         Err(Rejection::DeployedMeanwhile { vm: vm.clone(), generation, by: newest.by })
     }
 
@@ -241,16 +233,16 @@ impl ClusterState {
 
     /// A rollback adds no generation, so it is found by its record.
     fn check_not_rolled_back(&self, deploy: &Deploy, definition: &VmDefinition) -> Result<(), Rejection> {
-        let base_revision = deploy.base_revision.filter(|_| self.has(Feature::RollbackProtection));
-        let Some(((number, record, step), base_revision)) =
-            self.latest_step(&definition.vm).zip(base_revision)
-        else {
-            return Ok(());
-        };
+        let Some(base_revision) = deploy.base_revision else { return Ok(()) };
+        let Some((number, record, step)) = self.latest_step(&definition.vm) else { return Ok(()) };
         let restored = self.vms.get(&definition.vm).and_then(|vm| vm.generations.get(&step.after));
         let is_same = restored.is_some_and(|restored| self.is_defined_by(restored, deploy, definition));
         let is_rollback = record.kind.is_rollback() && record.kind.is_of_flake();
-        if !is_rollback || record.revision <= base_revision || is_same {
+        if !self.has(Feature::RollbackProtection)
+            || !is_rollback
+            || record.revision <= base_revision
+            || is_same
+        {
             return Ok(());
         }
         Err(RolloutRejection::RolledBackMeanwhile { vm: definition.vm.clone(), number }.into())
@@ -266,6 +258,39 @@ impl ClusterState {
         let used: BTreeSet<Sha256Hash> = generations.filter_map(|generation| generation.settings).collect();
         self.settings.retain(|digest, _| used.contains(digest));
     }
+
+    /// Restarts the VMs whose new generation cannot run in their current placement. No capacity is reserved at their
+    /// destination. A VM that will return to its host keeps its capacity there.
+    pub(crate) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
+        for id in leaving {
+            let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
+            let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
+            vm.restart = if comes_back { vm.restart.requested() } else { Restart::Leaves };
+            self.note(context, EventKind::RestartRequested { vm: id.clone() });
+        }
+    }
+
+    /// Whether a VM only needs a new placement to create more volumes on the same host. Until that placement, the host
+    /// is told to stop the VM, regardless of later changes.
+    fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
+        let there = self.target_spec(vm).zip(vm.run.host());
+        there.is_some_and(|(spec, node)| {
+            self.volumes_on(id, spec) == Some(node) && !self.has_volumes(id, spec, node)
+        })
+    }
+}
+
+/// Checks that the VM belongs to the flake, or may be taken over.
+pub(crate) fn check_flake(
+    id: &VmId,
+    vm: &Vm,
+    flake: FlakeIdentity<'_>,
+    take_over: TakeOver,
+) -> Result<(), Rejection> {
+    if flake.matches(vm.flake()) || take_over != TakeOver::Refuse {
+        return Ok(());
+    }
+    Err(Rejection::OtherSource { vm: id.clone(), owner: vm.flake().label(), source_id: flake.label() })
 }
 
 /// Adds a generation and prunes the oldest ones, except those in `kept`.
@@ -322,28 +347,6 @@ pub(crate) fn new_vm(source: SourceId, last_epoch: Epoch) -> Vm {
         kill_epoch: None,
         task: TaskState::default(),
         rollout: VmRollout::default(),
-    }
-}
-
-impl ClusterState {
-    /// Restarts the VMs whose new generation cannot run in their current placement. No capacity is reserved at their
-    /// destination. A VM that will return to its host keeps its capacity there.
-    pub(crate) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
-        for id in leaving {
-            let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
-            let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
-            vm.restart = if comes_back { vm.restart.requested() } else { Restart::Leaves };
-            self.note(context, EventKind::RestartRequested { vm: id.clone() });
-        }
-    }
-
-    /// Whether a VM only needs a new placement to create more volumes on the same host. Until that placement, the host
-    /// is told to stop the VM, regardless of later changes.
-    fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
-        let there = self.target_spec(vm).zip(vm.run.host());
-        there.is_some_and(|(spec, node)| {
-            self.volumes_on(id, spec) == Some(node) && !self.has_volumes(id, spec, node)
-        })
     }
 }
 

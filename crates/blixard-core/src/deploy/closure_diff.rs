@@ -100,12 +100,8 @@ pub fn compare(before: Option<&ClosureRef>, after: &ClosureRef, inventories: &In
     };
     let (packages, rebuilt) =
         package_changes(&packages(&old.paths, &old_guest.paths), &packages(&new.paths, &new_guest.paths));
-    ClosureDiff {
-        packages: Some(packages),
-        rebuilt,
-        units: Some(unit_changes(old_guest, new_guest)),
-        ..sizes
-    }
+    let units = Some(unit_changes(old_guest, new_guest));
+    ClosureDiff { packages: Some(packages), rebuilt, units, ..sizes }
 }
 
 /// Store paths by package name.
@@ -142,14 +138,8 @@ fn package_changes(old: &Packages<'_>, new: &Packages<'_>) -> (Vec<PackageChange
         {
             rebuilt += 1;
         } else {
-            changes.push(PackageChange {
-                name: name.to_owned(),
-                change,
-                versions_before,
-                versions,
-                size_before,
-                size,
-            });
+            let name = name.to_owned();
+            changes.push(PackageChange { name, change, versions_before, versions, size_before, size });
         }
     }
     (changes, rebuilt)

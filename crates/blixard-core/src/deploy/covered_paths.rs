@@ -15,7 +15,7 @@ pub(super) fn of(
 ) -> Vec<String> {
     let owner = state.data_owner(vm);
     let mount_points = state.mount_points(owner);
-    let has_data = |name: &VolumeName| state.volumes_of(owner).any(|(known, _)| known == name);
+    let has_data = |name: &VolumeName| state.volume_record(owner, name).is_some();
     let before: BTreeMap<&Path, &VolumeName> = (mount_points.iter())
         .filter(|(name, _)| has_data(name))
         .map(|(name, path)| (Path::new(*path), *name))

@@ -29,8 +29,7 @@ pub fn protect(state: &ClusterState, vms: &mut [ValidatedVm]) {
 /// Whether the runner is deployed already, without trials. The same code migrates no data, so its flake stays unchanged.
 fn stays_without_trials(state: &ClusterState, vm: &ValidatedVm) -> bool {
     let target = state.vms.get(&vm.vm).and_then(|present| present.target_generation());
-    target.is_some_and(|target| target.closure.root == vm.out)
-        && !state.data.protected.get(&vm.vm).is_some_and(|protected| protected.settings.has_trials())
+    target.is_some_and(|target| target.closure.root == vm.out) && !state.data.has_trials(&vm.vm)
 }
 
 /// The only repository of the VM's tenant. A VM keeps that one when its tenant gets another.
@@ -43,14 +42,16 @@ fn default_repository(
         && definition.backup.is_none()
         && definition.storage().any(|volume| volume.is_recorded())
         && spec.allows_scheduled_backups();
-    let declared = state.data.policy.repositories.get(vm.tenant()).filter(|_| is_wanted)?;
+    if !is_wanted {
+        return None;
+    }
+    let declared = state.data.policy.repositories.get(vm.tenant())?;
     let name = if declared.len() == 1 {
         declared.keys().next()?
     } else {
         let former = definition.former_id();
         let members = former.iter().chain([vm]).flat_map(|name| state.members_of(name));
-        let mut present =
-            members.filter_map(|(id, _)| state.data.protected.get(id)?.settings.backup.as_ref());
+        let mut present = members.filter_map(|(id, _)| state.data.backup_setting(id));
         let is_default = |backup: &&blixard_model::settings::Backup| {
             let default = Backup::to(backup.to.clone());
             (&backup.schedule, backup.keep) == (&default.schedule, default.keep)
@@ -131,22 +132,17 @@ mod tests {
     use blixard_model::settings::Protection;
 
     use super::*;
+    use crate::cluster::state::version::StateMachineVersion;
     use crate::data::state::Protected;
-    use crate::fixture::{Cluster, SYSTEM, policy, spec, store_path, vm};
+    use crate::deploy::tests::{parsed, validated};
+    use crate::fixture::{Cluster, policy, spec, vm};
 
     fn deployed_as(state: &ClusterState, runner: &str, stop_timeout_ms: Option<u64>) -> Definition {
         let mut spec =
             Definition { stop_timeout_ms: stop_timeout_ms.or(Some(FORMER_STOP_TIMEOUT_MS)), ..spec(100) };
         spec.placement.on_partition = OnPartition::Auto;
         let definition = Definition { stop_timeout_ms, ..spec.clone() };
-        let mut vms = [ValidatedVm {
-            vm: vm("db"),
-            drv: store_path("a.drv"),
-            out: store_path(runner),
-            system: SYSTEM.to_owned(),
-            definition: definition.into(),
-            spec,
-        }];
+        let mut vms = [ValidatedVm { spec, ..validated("db", runner, definition) }];
         apply(state, &mut vms);
         vms[0].spec.clone()
     }
@@ -163,14 +159,7 @@ mod tests {
             r#"{{"schema":1,"resources":{{"vcpus":1,"memoryMib":64}},"volumes":[{{"name":"a","image":"a","sizeMib":8}}]{keys}}}"#
         );
         let definition = Definition::parse(&serde_json::from_str(&json).unwrap()).unwrap();
-        [ValidatedVm {
-            vm: vm("db"),
-            drv: store_path("a.drv"),
-            out: store_path(runner),
-            system: SYSTEM.to_owned(),
-            spec: definition.spec(),
-            definition: definition.into(),
-        }]
+        [parsed("db", runner, definition)]
     }
 
     fn egress(cluster: &Cluster, runner: &str, keys: &str) -> Egress {
@@ -279,7 +268,7 @@ mod tests {
     fn held_cluster_stores_no_default_protection() {
         let mut cluster = cluster();
         with_repositories(&mut cluster, &["one"]);
-        cluster.state.machine_version = crate::cluster::state::version::StateMachineVersion::V12;
+        cluster.state.machine_version = StateMachineVersion::V12;
         assert_eq!(protection(&cluster, ""), Protection::default());
     }
 
@@ -300,7 +289,7 @@ mod tests {
     #[test]
     fn held_cluster_keeps_the_former_stop_timeout() {
         let mut cluster = cluster();
-        cluster.state.machine_version = crate::cluster::state::version::StateMachineVersion::V12;
+        cluster.state.machine_version = StateMachineVersion::V12;
         assert_eq!(deployed_as(&cluster.state, "b", None).stop_timeout(), FORMER_STOP_TIMEOUT_MS);
     }
 

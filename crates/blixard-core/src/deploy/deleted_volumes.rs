@@ -10,7 +10,7 @@ pub fn of_rollback(state: &ClusterState, record: &Deployment) -> Option<VolumeId
     let of_step = |(id, step): (&VmId, &Step)| {
         let vm = state.vms.get(id)?;
         let current = state.target_spec(vm)?;
-        let earlier = state.specs.get(&vm.generations.get(&step.after)?.spec)?;
+        let earlier = state.generation_spec(vm, step.after)?;
         let mut names = managed(earlier).map(|(name, _)| name);
         let name =
             names.find(|name| !declares(current, name) && state.record_for(id, earlier, name).is_none())?;

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use blixard_model::{
     ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId, VmName,
 };
+use serde_json::Value;
 
 use crate::access::state::{Grants, TenantRole};
 use crate::deploy::obstacles::rollback_obstacles;
@@ -115,18 +116,9 @@ pub fn preview_built<'a>(
     // A dry run builds nothing and has no builder signature, so remove the nodes' signing keys to skip that check.
     after.nodes.values_mut().for_each(|node| node.key = None);
     let outcome = after.apply(&Envelope { request, at: now, by: None, command }, position)?;
-    let deployed = match outcome {
-        Outcome::Deployed { vms, .. } => vms,
-        Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. } | Outcome::Begun { .. } => {
-            Vec::new()
-        }
-    };
-    let record = after
-        .rollouts
-        .deployments
-        .values()
-        .next_back()
-        .filter(|record| record.revision == position.revision());
+    let Outcome::Deployed { vms: deployed, .. } = outcome else { return Ok(Vec::new()) };
+    let newest = after.rollouts.deployments.values().next_back();
+    let record = newest.filter(|record| record.revision == position.revision());
     let positions = record.map_or_default(|record| waves::positions(&after, record));
     after.vms.retain(|vm, _| !removed.contains(vm));
     after.skip_handovers();
@@ -137,19 +129,12 @@ pub fn preview_built<'a>(
         let Position { wave, canary } = positions.get(&entry.vm).copied().unwrap_or_default();
         let settings = rollout.settings_of(after.workload_of(&entry.vm));
         let old_name = rollout.data.renames.get(&entry.vm).filter(|old| state.vms.contains_key(*old));
-        let spec = after.target_spec(after.vms.get(&entry.vm)?)?;
+        let spec = after.target_spec_of(&entry.vm)?;
         let mut spec_changes = spec_diff::planned(state, old_name.unwrap_or(&entry.vm), spec, &settings);
         if let Some(old) = old_name {
-            let key = "name".to_owned();
-            spec_changes.insert(
-                0,
-                SpecChange {
-                    key,
-                    before: old.name().as_str().into(),
-                    after: entry.vm.name().as_str().into(),
-                    restarts: true,
-                },
-            );
+            let [old, new] = [old, &entry.vm].map(|id| Value::from(id.name().as_str()));
+            spec_changes
+                .insert(0, SpecChange { key: "name".to_owned(), before: old, after: new, restarts: true });
         }
         let mut preview = forecast(state, &after, &plan, &mut planner, entry)?;
         if preview.change == VmChange::Unchanged && !spec_changes.is_empty() {
@@ -282,11 +267,8 @@ pub(super) fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition 
 
 /// A warning for the first replica of a group whose size differs from the flake's because of `vm scale`.
 fn undoes_scaling(before: &ClusterState, after: &ClusterState, id: &VmId) -> Option<String> {
-    let group = before
-        .rollouts
-        .scaled
-        .get(before.workload_of(id))
-        .filter(|group| group.replica(0).as_ref() == Ok(id))?;
+    let scaled = before.rollouts.scaled.get(before.workload_of(id));
+    let group = scaled.filter(|group| group.replica(0).as_ref() == Ok(id))?;
     let now = before.replicas_of(group).into_iter().filter(|(_, vm)| !vm.rollout.held).count();
     let declared = after.rollouts.settings.get(group)?.replicas? as usize;
     (now != declared).then(|| {
@@ -304,12 +286,9 @@ fn forecast(
     let DeployedVm { vm: id, generation, change } = deployed;
     let vm = after.vms.get(&id)?;
     let placement = plan.placements.iter().find(|placement| placement.vm == id);
-    let surge = before
-        .vms
-        .get(&id)
-        .zip(after.target_spec(vm))
-        .filter(|(old, spec)| old.target != generation && after.may_surge(&id, old, spec));
-    let surge = surge.map(|(_, spec)| Usage::of(spec));
+    let surge = before.vms.get(&id).zip(after.target_spec(vm)).and_then(|(old, spec)| {
+        (old.target != generation && after.may_surge(&id, old, spec)).then(|| Usage::of(spec))
+    });
     let action = match (&vm.run, placement) {
         _ if vm.desired == Desired::Stopped || vm.task.idle => PlannedAction::Stopped,
         _ if vm.is_done() => PlannedAction::Done,

@@ -89,11 +89,8 @@ pub fn unapplied_repositories<'a>(
 }
 
 fn has_backups(state: &ClusterState, tenant: &TenantName) -> bool {
-    state
-        .data
-        .protected
-        .iter()
-        .any(|(vm, protected)| vm.tenant() == tenant && protected.backups.last.is_some())
+    let mut protected = state.data.protected.iter();
+    protected.any(|(vm, protected)| vm.tenant() == tenant && protected.backups.last.is_some())
 }
 
 impl Search<'_> {
@@ -208,7 +205,7 @@ mod tests {
     use crate::fixture::{Cluster, policy, spec, vm, volume};
 
     /// The refusals for a new VM `docs`, whose repository has a backup of `owner` from another cluster.
-    fn doubts(owner: &str) -> Vec<String> {
+    fn refusals(owner: &str) -> Vec<String> {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
         cluster.ok(policy(
             r#"{"backupRepositories":{"default":{"main":{"url":"/srv/main","secret":"restic"}}}}"#,
@@ -233,8 +230,8 @@ mod tests {
 
     #[test]
     fn unclaimed_backup_of_another_cluster_may_be_a_renamed_vms() {
-        let refused = doubts("wiki").concat();
+        let refused = refusals("wiki").concat();
         assert!(refused.contains("set `renamedFrom = \"wiki\"`"), "{refused}");
-        assert_eq!([doubts("web"), doubts("shop/wiki")].concat(), [""; 0]);
+        assert_eq!([refusals("web"), refusals("shop/wiki")].concat(), [""; 0]);
     }
 }

@@ -19,8 +19,7 @@ pub fn check_keys(state: &ClusterState, vms: &[ValidatedVm]) -> Result<(), Needs
 
 pub fn ignored_keys(vms: &[ValidatedVm]) -> Vec<Note> {
     let keys = vms.iter().flat_map(|vm| vm.definition.ignored.iter().map(move |key| (&vm.vm, key)));
-    keys.map(|(vm, key)| Note { vm: vm.clone(), text: one_line(&key.to_string()), is_warning: true })
-        .collect()
+    keys.map(|(vm, key)| Note::warning(vm, one_line(&key.to_string()))).collect()
 }
 
 #[cfg(test)]

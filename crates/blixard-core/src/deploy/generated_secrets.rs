@@ -10,6 +10,7 @@ use crate::data::backups::ListedBackup;
 use crate::model::command::{DeployData, Note};
 use crate::model::rejection::SecretRejection;
 use crate::model::{ClusterState, Feature, Generated, Secret, Vm, managed};
+use crate::secret::state::lists_secret;
 use crate::time::UnixMillis;
 
 /// The secrets that a deployment creates.
@@ -134,13 +135,13 @@ fn note(
     if let Some(consumer) = with_volumes
         && let Some(risk) = risk(state, generated, consumer)
     {
-        return Some(Note { vm: consumer.vm.clone(), text: format!("{text}{risk}"), is_warning: true });
+        return Some(Note::warning(&consumer.vm, format!("{text}{risk}")));
     }
     Some(Note { vm: consumers.first()?.vm.clone(), text, is_warning: false })
 }
 
 fn uses(consumer: &ValidatedVm, id: &SecretId) -> bool {
-    consumer.vm.tenant() == id.tenant() && consumer.spec.secrets.iter().any(|name| name == id.name())
+    consumer.vm.tenant() == id.tenant() && lists_secret(&consumer.spec, id)
 }
 
 fn timing(
@@ -167,7 +168,7 @@ fn timing(
 fn may_have_used(state: &ClusterState, vm: &VmId, id: &SecretId) -> bool {
     state.vms.get(vm).is_none_or(|vm| {
         let mut specs = vm.generations.values().filter_map(|generation| state.specs.get(&generation.spec));
-        specs.any(|spec| spec.secrets.iter().any(|name| name == id.name()))
+        specs.any(|spec| lists_secret(spec, id))
     })
 }
 
@@ -234,9 +235,10 @@ fn generated_at(secret: &Secret) -> UnixMillis {
 
 /// Like [`check_restore`], for a copy of the data of the VM `source`.
 pub fn check_copy(state: &ClusterState, vm: &VmId, source: &VmId) -> Result<(), SecretRejection> {
-    let spec_of = |id| state.vms.get(id).and_then(|vm| state.target_spec(vm));
     // The first deployment of a VM that does not exist yet finds the copy. A source without secrets has used none.
-    if spec_of(vm).is_none() || spec_of(source).is_some_and(|spec| spec.secrets.is_empty()) {
+    if state.target_spec_of(vm).is_none()
+        || state.target_spec_of(source).is_some_and(|spec| spec.secrets.is_empty())
+    {
         return Ok(());
     }
     let of_source = possible_secrets(state, source);
@@ -265,9 +267,8 @@ fn check_data(
 
 /// The secrets that a VM receives. One that is not deployed may have had each of its tenant's that no other VM receives.
 fn possible_secrets(state: &ClusterState, id: &VmId) -> Vec<SecretId> {
-    let receives = |vm: &Vm, secret: &SecretId| {
-        state.target_spec(vm).is_some_and(|spec| spec.secrets.iter().any(|name| name == secret.name()))
-    };
+    let receives =
+        |vm: &Vm, secret: &SecretId| state.target_spec(vm).is_some_and(|spec| lists_secret(spec, secret));
     let neighbours = || state.vms.iter().filter(|(other, _)| other.tenant() == id.tenant());
     let is_possible = |secret: &&SecretId| match state.vms.get(id) {
         Some(vm) => receives(vm, secret),

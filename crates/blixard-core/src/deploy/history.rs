@@ -3,8 +3,7 @@
 use blixard_model::{GenerationNumber, VmId};
 
 use crate::model::{
-    ClusterState, Deployment, Generation, HealthHistory, HealthStatus, Phase, Run, RunResult, StepPhase,
-    Unplaced, Vm,
+    ClusterState, Deployment, Generation, HealthStatus, Phase, Run, RunResult, StepPhase, Unplaced, Vm,
 };
 
 /// What became of a generation.
@@ -51,7 +50,7 @@ pub fn outcome(state: &ClusterState, id: &VmId, vm: &Vm, number: GenerationNumbe
     if has_failed && step.is_some_and(|step| step.reverts || vm.target != number) {
         return GenerationOutcome::Failed;
     }
-    if generation.health_history == HealthHistory::EverHealthy {
+    if generation.was_healthy() {
         GenerationOutcome::Healthy
     } else if has_failed || is_failing(vm, number) {
         GenerationOutcome::Failed

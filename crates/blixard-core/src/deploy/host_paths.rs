@@ -29,17 +29,14 @@ fn paths_of(spec: &Definition) -> BTreeSet<String> {
 }
 
 fn refuses_account(state: &ClusterState, node: NodeId, spec: &Definition) -> bool {
-    let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
-    session
-        .zip(spec.account.as_ref())
-        .is_some_and(|(session, account)| !session.facts.settings().accounts.contains(account))
+    let Some(account) = &spec.account else { return false };
+    state.host_session(node).is_some_and(|session| !session.facts.settings().accounts.contains(account))
 }
 
 /// `state` is the result of [`ClusterState::before_checks`].
 pub fn of(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<NewPaths> {
     let new_paths = |vm: &ValidatedVm| {
-        let current = state.vms.get(&vm.vm).and_then(|current| state.target_spec(current));
-        let used = current.map_or_default(paths_of);
+        let used = state.target_spec_of(&vm.vm).map_or_default(paths_of);
         let images: Vec<_> = paths_of(&vm.spec).difference(&used).cloned().collect();
         let macvtaps = vm.spec.interfaces.iter().filter_map(|interface| interface.macvtap.as_ref());
         let links: Vec<_> = macvtaps.map(|macvtap| macvtap.link.clone()).collect();

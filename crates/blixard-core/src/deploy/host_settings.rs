@@ -101,7 +101,8 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
                     values.insert(format!("shared_volumes.{}.path", quoted(name)), quoted(&path));
                 }
             }
-        } else if let Some((dir, _)) = image.rsplit_once('/').filter(|_| is_plain_directory(image))
+        } else if let Some((dir, _)) = image.rsplit_once('/')
+            && is_plain_directory(image)
             && !hosts().any(|host| host.policy.sharing.allows_image(image))
         {
             let dir = if dir.is_empty() { "/" } else { dir };
@@ -118,11 +119,9 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
         }
     }
     values.extend(accounts(&settings, specs).map(|list| ("accounts".to_owned(), list)));
-    values.extend(
-        lists
-            .into_iter()
-            .map(|(key, all)| (key.to_owned(), format!("[ {} ]", Vec::from_iter(all).join(" ")))),
-    );
+    for (key, items) in lists {
+        values.insert(key.to_owned(), format!("[ {} ]", Vec::from_iter(items).join(" ")));
+    }
     lines.extend(
         values.iter().map(|(key, value)| format!("  services.blixard.settings.host.{key} = {value};")),
     );
@@ -141,11 +140,9 @@ mod tests {
     fn suggestions(listed: &[(&str, DirectoryUse)], spec: Value) -> String {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
         let mut facts = facts(1000);
-        facts
-            .policy
-            .sharing
-            .directories
-            .extend(listed.iter().map(|(path, allowed)| ((*path).to_owned(), *allowed)));
+        for (path, allowed) in listed {
+            facts.policy.sharing.directories.insert((*path).to_owned(), *allowed);
+        }
         cluster.ok(session(1, 2, facts));
         missing(&cluster.state, &[spec]).unwrap_or_default()
     }

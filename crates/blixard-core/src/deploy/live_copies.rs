@@ -70,12 +70,8 @@ pub fn of_updates(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<LiveCopy> {
         if images.is_empty() || !next.definition.update.auto_rollback_data || !restarts(state, next) {
             return None;
         }
-        Some(LiveCopy {
-            vm: next.vm.clone(),
-            images,
-            lacks_socket: false,
-            hosts: possible_hosts(state, next),
-        })
+        let hosts = possible_hosts(state, next);
+        Some(LiveCopy { vm: next.vm.clone(), images, lacks_socket: false, hosts })
     };
     vms.iter().filter_map(update_copy).collect()
 }
@@ -92,11 +88,8 @@ pub(super) fn possible_hosts(state: &ClusterState, vm: &ValidatedVm) -> Vec<(Nod
 
 impl LiveCopy {
     pub fn update_warning(&self, obstacles: &Obstacles) -> Option<String> {
-        let has_obstacle = |image: &&String| {
-            self.hosts
-                .iter()
-                .any(|(node, _)| obstacles.get(node).is_some_and(|found| found.contains_key(*image)))
-        };
+        let answers = || self.hosts.iter().filter_map(|(node, _)| obstacles.get(node));
+        let has_obstacle = |image: &&String| answers().any(|found| found.contains_key(*image));
         let path = Backing::decode(self.images.iter().find(has_obstacle)?).path();
         Some(format!(
             "it is down while {path} is copied, so that a failed update can be reverted; to update without a copy, \
@@ -148,22 +141,14 @@ mod tests {
     #[test]
     fn only_a_host_that_can_copy_every_volume_spares_the_warning() {
         let hosts = vec![(NodeId(1), "n1".to_owned())];
-        let copy = LiveCopy {
-            vm: vm("wiki"),
-            images: vec!["/tank/a/".to_owned(), "/srv/b/".to_owned()],
-            hosts,
-            lacks_socket: false,
+        let images = vec!["/tank/a/".to_owned(), "/srv/b/".to_owned()];
+        let copy = LiveCopy { vm: vm("wiki"), images, hosts, lacks_socket: false };
+        let answer = |image: &str| {
+            Obstacles::from([(NodeId(1), [(image.to_owned(), "it is on ext4".to_owned())].into())])
         };
-        let answer = |images: &[&str]| {
-            [(
-                NodeId(1),
-                images.iter().map(|image| ((*image).to_owned(), "it is on ext4".to_owned())).collect(),
-            )]
-            .into()
-        };
-        assert_eq!(copy.warning(&answer(&["/other/"])), None);
+        assert_eq!(copy.warning(&answer("/other/")), None);
         assert_eq!(
-            copy.warning(&answer(&["/srv/b/"])).unwrap(),
+            copy.warning(&answer("/srv/b/")).unwrap(),
             "its scheduled backups would fail on n1: it is on ext4"
         );
         assert!(copy.warning(&Obstacles::new()).unwrap().contains("unless /tank/a is on ZFS or btrfs"));

@@ -20,13 +20,10 @@ pub fn warnings(state: &ClusterState, vms: &BTreeSet<VmId>, rollout: &DeployRoll
     for (id, workload) in workloads_of(vms, &rollout.settings) {
         let old = rollout.data.renames.get(id).unwrap_or(id);
         successors.insert(state.workload_of(old), workload);
-        let before = state.data.protected.get(old).and_then(|protected| protected.settings.backup.as_ref());
+
         let after = rollout.protection.get(workload).and_then(|protection| protection.backup.as_ref());
-        found.extend(
-            before
-                .and_then(|before| backup_loss(before, after))
-                .map(|text| (workload.clone(), text.to_owned())),
-        );
+        let loss = state.data.backup_setting(old).and_then(|before| backup_loss(before, after));
+        found.extend(loss.map(|text| (workload.clone(), text.to_owned())));
     }
     after.contested = after.find_contested(&state.ingress);
     after.waiting.clone_from(&state.ingress.waiting);
@@ -56,7 +53,7 @@ pub fn take_overs(state: &ClusterState, vms: &BTreeSet<VmId>, flake: FlakeIdenti
     for (workload, vm) in owners {
         let owner = vm.named.as_ref().map_or_else(|| vm.source.to_string(), |named| named.name.to_string());
         let text = format!("it is taken over from the flake {owner}, and no rollback gives it back");
-        notes.push(Note { vm: workload.clone(), text, is_warning: true });
+        notes.push(Note::warning(workload, text));
     }
     notes
 }
@@ -92,19 +89,12 @@ fn lost_guards(
     for (&old, &new) in successors {
         for port in before.routes.get(old).into_iter().flat_map(BTreeMap::keys) {
             let defined = after.defined_guards(new, port);
-            for guard in before
-                .defined_guards(old, port)
-                .into_iter()
-                .filter_map(|guard| guard.without(&defined, Cover::AsStrict))
-            {
+            let guards = before.defined_guards(old, port).into_iter();
+            for guard in guards.filter_map(|guard| guard.without(&defined, Cover::AsStrict)) {
                 // A port that is only renamed keeps its guard.
-                let mut added = after
-                    .routes
-                    .get(new)
-                    .into_iter()
-                    .flat_map(BTreeMap::keys)
-                    .filter(|name| before.defined_guards(old, name).is_empty());
-                let is_routed = after.routes.get(new).is_some_and(|routes| routes.contains_key(port));
+                let ports = || after.routes.get(new).into_iter().flat_map(BTreeMap::keys);
+                let mut added = ports().filter(|name| before.defined_guards(old, name).is_empty());
+                let is_routed = ports().any(|name| name == port);
                 if is_routed || !added.any(|name| after.defined_guards(new, name).contains(&guard)) {
                     guard.add_to(lost.entry((new.clone(), port.clone())).or_default());
                 }

@@ -86,7 +86,10 @@ pub(crate) fn remove_part(
     key: &mut String,
     removed: &mut Vec<(String, usize)>,
 ) -> Option<String> {
-    let keys = spec.as_object_mut().filter(|_| removed.len() < REMOVALS_MAX)?;
+    if removed.len() >= REMOVALS_MAX {
+        return None;
+    }
+    let keys = spec.as_object_mut()?;
     let Some((list, rest)) = key.split_once('[') else {
         let name = ["credentials", "vsockCid"].into_iter().find(|name| key.starts_with(name))?;
         return keys.remove(name).map(|_| format!("microvm.{name}"));

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use blixard_model::definition::{InterfaceKind, OnPartition, ShareProtocol, UpdateStrategy};
 use blixard_model::text::one_line;
-use blixard_model::{Definition, VmId, VolumeId};
+use blixard_model::{VmId, VolumeId, VolumeName};
 
-use crate::data::state::{Operation, OperationKind, declares};
+use crate::data::state::{Operation, OperationKind, declares, volume_id};
 use crate::deploy::validate::ValidatedVm;
 use crate::deploy::{covered_paths, generated_secrets};
 use crate::model::command::{DeployData, Note};
@@ -34,28 +34,24 @@ pub struct Notes {
 pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: &BTreeSet<VmId>) -> Notes {
     let mut found = Notes::default();
     for vm in vms {
-        found.names(state, vm, data);
-        found.origin(state, vm);
-        found.other_host(state, vm);
-        found.volumes(state, vm);
+        found.check_rename(state, vm, data);
+        found.check_origin(state, vm);
+        found.check_declaring_host(state, vm);
+        found.check_volumes(state, vm);
         for text in covered_paths::of(state, vm).into_iter().chain(generated_secrets::renamed(state, vm)) {
             found.doubt(&vm.vm, &text);
         }
-        found.shares(state, vm);
-        found.interfaces(vm);
+        found.check_shares(state, vm);
+        found.check_interfaces(vm);
     }
     let replaced = absent
         .iter()
         .filter(|id| state.rollouts.handovers.get(*id).is_none_or(|handover| handover.heir.is_none()));
     for id in replaced.filter(|id| state.data_owner(id) == *id) {
-        found.absent(state, id, vms, data.pruned.contains(id));
+        found.check_absent_vm(state, id, vms, data.pruned.contains(id));
     }
-    found.pair(state);
+    found.pair_volumes(state);
     found
-}
-
-fn spec_of<'a>(state: &'a ClusterState, id: &VmId) -> Option<&'a Definition> {
-    state.target_spec(state.vms.get(id)?)
 }
 
 /// Only the volume's host knows of an import.
@@ -72,12 +68,12 @@ impl Notes {
         self.notes.retain(|note| !withdrawn.contains(note));
     }
 
-    fn say(&mut self, vm: &VmId, text: &str) {
+    fn inform(&mut self, vm: &VmId, text: &str) {
         self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: false });
     }
 
     pub fn warn(&mut self, vm: &VmId, text: &str) {
-        self.notes.push(Note { vm: vm.clone(), text: one_line(text), is_warning: true });
+        self.notes.push(Note::warning(vm, one_line(text)));
     }
 
     /// Warns that a VM starts without data that exists, or may exist.
@@ -86,36 +82,31 @@ impl Notes {
         self.warn(vm, text);
     }
 
-    fn names(
-        &mut self,
-        state: &ClusterState,
-        ValidatedVm { vm: id, definition, .. }: &ValidatedVm,
-        data: &DeployData,
-    ) {
+    fn check_rename(&mut self, state: &ClusterState, vm: &ValidatedVm, data: &DeployData) {
+        let ValidatedVm { vm: id, definition, .. } = vm;
         match (data.renames.get(id), state.renamed_to(id)) {
             (Some(old), _) if state.vms.contains_key(old) || state.has_data(old) => {
-                self.say(
-                    id,
-                    &format!("renamed from {old}, with its volumes, snapshots, backups and SSH host key"),
-                );
+                let text =
+                    format!("renamed from {old}, with its volumes, snapshots, backups and SSH host key");
+                self.inform(id, &text);
             }
             // A further replica of a renamed group has no predecessor.
             (Some(old), _) if !definition.former_id().is_some_and(|group| state.holds_domains(&group)) => {
                 self.warn(id, &format!("`renamedFrom` names {old}, which does not exist and has no data"));
             }
             (None, Some(heir)) if !state.vms.contains_key(id) => {
-                self.warn(
-                    id,
-                    &format!("this name was renamed to {heir}, which keeps the data and the SSH host key"),
-                );
+                let text =
+                    format!("this name was renamed to {heir}, which keeps the data and the SSH host key");
+                self.warn(id, &text);
             }
             _ => {}
         }
     }
 
     /// A host's guest may be a configuration too, so this is no refusal, unlike a change between two hosts.
-    fn origin(&mut self, state: &ClusterState, ValidatedVm { vm: id, definition, out, .. }: &ValidatedVm) {
-        let Some(before) = spec_of(state, id) else { return };
+    fn check_origin(&mut self, state: &ClusterState, validated: &ValidatedVm) {
+        let ValidatedVm { vm: id, definition, out, .. } = validated;
+        let Some(before) = state.target_spec_of(id) else { return };
         let deployed = state.vms.get(id).and_then(|vm| vm.target_generation());
         if deployed.is_some_and(|generation| generation.closure.root == *out) {
             return;
@@ -129,10 +120,11 @@ impl Notes {
     }
 
     /// Only a new guest starts on the node that declares it.
-    fn other_host(&mut self, state: &ClusterState, ValidatedVm { vm: id, definition, .. }: &ValidatedVm) {
+    fn check_declaring_host(&mut self, state: &ClusterState, validated: &ValidatedVm) {
+        let ValidatedVm { vm: id, definition, .. } = validated;
         let Some(host) = &definition.runner.declared_in else { return };
-        let before = spec_of(state, id).and_then(|spec| spec.runner.declared_in.clone());
-        let Some(node) = state.vms.get(id).and_then(|vm| vm.run.host()) else { return };
+        let before = state.target_spec_of(id).and_then(|spec| spec.runner.declared_in.clone());
+        let Some(node) = state.placed_on(id) else { return };
         let is_other_node =
             state.nodes.iter().any(|(other, known)| *other != node && known.name.as_str() == host);
         if is_other_node && before.is_some_and(|before| before != *host) {
@@ -144,25 +136,22 @@ impl Notes {
         }
     }
 
-    fn volumes(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {
+    fn check_volumes(&mut self, state: &ClusterState, validated: &ValidatedVm) {
+        let ValidatedVm { vm: id, spec, definition, .. } = validated;
         let owner = state.data_owner(id);
-        let before = spec_of(state, owner);
+        let before = state.target_spec_of(owner);
         let mut used = BTreeSet::new();
         for (name, wanted) in managed(spec) {
             let Some((old, record)) = state.record_for(owner, spec, &name) else {
-                if let Some(other) = state
-                    .names_of(owner, &name)
-                    .find(|other| state.volumes_of(owner).any(|(known, _)| known == *other))
-                {
+                let has_record = |other: &&VolumeName| state.volume_record(owner, other).is_some();
+                if let Some(other) = state.names_of(owner, &name).find(has_record) {
                     self.warn(id, &format!("volume {name} was renamed to {other}, which keeps the data"));
                 }
                 if wanted.backing.is_in_place() {
-                    self.say(
+                    let path = wanted.image();
+                    self.inform(
                         id,
-                        &format!(
-                            "volume {name} uses {} in place, with any data that is there",
-                            wanted.image()
-                        ),
+                        &format!("volume {name} uses {path} in place, with any data that is there"),
                     );
                     self.adopting.insert(id.clone());
                 } else {
@@ -172,17 +161,15 @@ impl Notes {
             };
             used.insert(old);
             if record.made != Creation::Created && (owner, old) != (id, &name) {
-                self.empty.push(VolumeId { vm: id.clone(), name: name.clone() });
+                self.empty.push(volume_id(id, &name));
             }
             if *old != name {
-                self.say(id, &format!("volume {old} is renamed to {name}"));
+                self.inform(id, &format!("volume {old} is renamed to {name}"));
             }
             let earlier = before.and_then(|before| before.volume(old));
             if before.is_some() && earlier.is_none() {
-                self.warn(
-                    id,
-                    &format!("volume {name} is used again, with the data from when it was last used"),
-                );
+                let text = format!("volume {name} is used again, with the data from when it was last used");
+                self.warn(id, &text);
             }
             if let Some(label) = earlier
                 .and_then(|volume| volume.label)
@@ -201,11 +188,11 @@ impl Notes {
         let unused = state
             .volumes_of(owner)
             .filter(|(name, _)| !used.contains(name) && before.is_some_and(|before| declares(before, name)));
-        self.unused.extend(unused.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
+        self.unused.extend(unused.map(|(name, _)| volume_id(id, name)));
     }
 
     /// The guest module leaves such an interface out of the spec, and warns itself.
-    fn interfaces(&mut self, ValidatedVm { vm, spec, definition, .. }: &ValidatedVm) {
+    fn check_interfaces(&mut self, ValidatedVm { vm, spec, definition, .. }: &ValidatedVm) {
         for (name, port) in &definition.ports {
             if port.auth.as_ref().is_some_and(|auth| auth.allow_other_interfaces) {
                 self.warn(vm, &bypass_warning(name, port.port));
@@ -219,13 +206,15 @@ impl Notes {
         }
     }
 
-    fn shares(&mut self, state: &ClusterState, ValidatedVm { vm: id, spec, definition, .. }: &ValidatedVm) {
+    fn check_shares(&mut self, state: &ClusterState, validated: &ValidatedVm) {
+        let ValidatedVm { vm: id, spec, definition, .. } = validated;
         // A group is described by its first replica.
         if definition.replicas.is_some() && !id.name().as_str().ends_with("-0") {
             return;
         }
         let was_virtiofs = |source: &str| {
-            let mut earlier = spec_of(state, state.data_owner(id)).into_iter().flat_map(|spec| &spec.shares);
+            let mut earlier =
+                state.target_spec_of(state.data_owner(id)).into_iter().flat_map(|spec| &spec.shares);
             earlier.any(|share| share.source == source && share.protocol == ShareProtocol::Virtiofs)
         };
         for share in spec.writable_shares().filter(|share| share.backing().is_managed_directory()) {
@@ -233,20 +222,17 @@ impl Notes {
                 self.warn(id, &format!("the share {} changes to 9p, which has no owners, so the VM does not start if it has files; keep `protocol = \"virtiofs\"`", share.source));
             }
         }
-        for source in spec
-            .writable_shares()
-            .filter(|share| spec.volume_of(share).is_none())
-            .map(|share| &share.source)
-            .filter(|source| {
-                !definition.shares.iter().any(|share| share.disposable && share.source == **source)
-            })
-        {
+        let is_disposable = |source: &String| {
+            definition.shares.iter().any(|share| share.disposable && share.source == *source)
+        };
+        let unmanaged = spec.writable_shares().filter(|share| spec.volume_of(share).is_none());
+        for source in unmanaged.map(|share| &share.source).filter(|source| !is_disposable(source)) {
             let uncovered = format!("snapshots and backups do not cover the writable share {source}");
             // With `backup`, the flake has named the share in `omitShares`.
             if definition.update.rollback_data == Some(true) {
                 self.warn(id, &format!("{uncovered}; mark it as state"));
             } else {
-                self.say(id, &uncovered);
+                self.inform(id, &uncovered);
             }
             let is_local = state.nodes.iter().any(|(node, host)| {
                 host.session
@@ -263,21 +249,21 @@ impl Notes {
         }
     }
 
-    fn absent(&mut self, state: &ClusterState, id: &VmId, vms: &[ValidatedVm], is_pruned: bool) {
+    fn check_absent_vm(&mut self, state: &ClusterState, id: &VmId, vms: &[ValidatedVm], is_pruned: bool) {
         let adds_vm = self.empty.iter().any(|volume| !state.vms.contains_key(&volume.vm));
-        let Some(spec) = spec_of(state, id) else {
+        let Some(spec) = state.target_spec_of(id) else {
             // A rename may have been made in two deployments. A user who has deleted its volumes, or has agreed already, meant none.
             let kept = state
                 .volumes_of(id)
                 .filter(|(_, volume)| adds_vm && volume.disposition == VolumeDisposition::Keep);
-            let kept = kept.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() });
+            let kept = kept.map(|(name, _)| volume_id(id, name));
             self.unused.extend(kept.filter(|volume| !state.data.displaced.contains_key(volume)));
             return;
         };
         // A VM that is not pruned keeps its volumes, but may still have been meant as renamed.
         if is_pruned || adds_vm {
             let used = state.volumes_of(id).filter(|(name, _)| declares(spec, name));
-            self.unused.extend(used.map(|(name, _)| VolumeId { vm: id.clone(), name: name.clone() }));
+            self.unused.extend(used.map(|(name, _)| volume_id(id, name)));
         }
         let Some(host) = state.share_pin(id, spec) else { return };
         let local = state.local_shares(id, spec, host);
@@ -297,14 +283,14 @@ impl Notes {
     }
 
     /// Matches each unused volume with the empty one that most probably replaces it.
-    fn pair(&mut self, state: &ClusterState) {
+    fn pair_volumes(&mut self, state: &ClusterState) {
         let empty = self.empty.clone();
         for old in std::mem::take(&mut self.unused) {
             let distance = |new: &&VolumeId| {
                 (new.vm != old.vm, new.vm.tenant() != old.vm.tenant(), new.name != old.name)
             };
             let Some(new) = empty.iter().min_by_key(distance) else {
-                self.say(&old.vm, &format!("volume {} becomes unused, and keeps its data", old.name));
+                self.inform(&old.vm, &format!("volume {} becomes unused, and keeps its data", old.name));
                 self.left_for_paths.extend(self.adopting.contains(&old.vm).then_some(old));
                 continue;
             };
@@ -353,8 +339,10 @@ pub fn remedy(state: &ClusterState, old: &VolumeId, new: &VolumeId) -> String {
 pub fn omissions(state: &ClusterState, operation: &Operation) -> Vec<String> {
     let id = &operation.vm;
     let is_copy = matches!(operation.kind, OperationKind::Snapshot { .. } | OperationKind::Backup { .. });
-    let vm = state.vms.get(id).filter(|_| is_copy || operation.is_restore());
-    let spec = vm.and_then(|vm| state.specs.get(&vm.generations.get(&operation.generation?)?.spec));
+    if !is_copy && !operation.is_restore() {
+        return Vec::new();
+    }
+    let spec = state.vms.get(id).and_then(|vm| state.generation_spec(vm, operation.generation?));
     let Some(spec) = spec else { return Vec::new() };
     let shares = state
         .data_shares(id, spec)
@@ -363,10 +351,8 @@ pub fn omissions(state: &ClusterState, operation: &Operation) -> Vec<String> {
         .managed_volumes(id, spec)
         .filter(|(name, ..)| !is_copy && !operation.volumes.contains_key(name));
     let lacking = lacking.map(|(name, _, record)| {
-        format!(
-            "the copy lacks volume {name}, which {}",
-            if record.is_some() { "keeps its newer data" } else { "starts empty" }
-        )
+        let result = if record.is_some() { "keeps its newer data" } else { "starts empty" };
+        format!("the copy lacks volume {name}, which {result}")
     });
     lacking.chain(shares).collect()
 }

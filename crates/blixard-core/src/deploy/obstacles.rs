@@ -1,27 +1,25 @@
 //! Explains to a plan why a new generation would not be rolled back.
 
 use blixard_model::VmId;
-use blixard_model::definition::VmKind;
 
-use crate::model::{ClusterState, HealthHistory, Restart, Vm};
-use crate::vm::rules::rollback::RollbackObstacle;
+use crate::model::{ClusterState, Restart, Vm};
+use crate::vm::rules::rollback::{NoFallback, RollbackObstacle};
 
 /// The conditions of `rollback_target` that the VM's new target generation does not meet, as warnings.
 pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String> {
     let Some(vm) = state.vms.get(id) else { return Vec::new() };
-    // A task is never rolled back, so a warning would appear in each of its plans.
-    let Some(spec) = state.target_spec(vm).filter(|spec| spec.kind == VmKind::Service) else {
-        return Vec::new();
+    let fallback = match state.rollback_candidate(id, vm) {
+        Ok(fallback) => fallback,
+        // A task is never rolled back, so a warning would appear in each of its plans.
+        Err(NoFallback::NotAService) => return Vec::new(),
+        Err(NoFallback::Disabled) => {
+            return vec!["no automatic rollback: `update.rollback` is false".to_owned()];
+        }
+        Err(NoFallback::NeverHealthy) => {
+            return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
+        }
     };
-    if !spec.update.rollback {
-        return vec!["no automatic rollback: `update.rollback` is false".to_owned()];
-    }
-    let earlier =
-        state.fallback(id, vm).and_then(|(to, before)| Some((to, before, state.specs.get(&before.spec)?)));
-    let Some((to, before, then)) = earlier else {
-        return vec!["no automatic rollback: no earlier generation was ever healthy".to_owned()];
-    };
-    let differs = spec != then;
+    let differs = fallback.target_spec != fallback.spec;
     // A new volume also ends the placement, but the VM may then return to the same host.
     let moves = vm.restart == Restart::Leaves;
     let explain = |obstacle: RollbackObstacle| {
@@ -32,27 +30,23 @@ pub(super) fn rollback_obstacles(state: &ClusterState, id: &VmId) -> Vec<String>
             RollbackObstacle::ResourceTaken => (differs, "another VM takes one of its exclusive resources"),
             RollbackObstacle::HostUnfit if moves => {
                 let reason = "the VM moves, and the new host may be unable to run it";
-                return state.has_same_volumes(id, spec, then).then_some(reason);
+                return state.has_same_volumes(id, fallback.target_spec, fallback.spec).then_some(reason);
             }
             RollbackObstacle::HostUnfit => (differs, "the VM's host cannot run it"),
             RollbackObstacle::TenantLimits => (differs, "the tenant's quota or `allow` forbids it"),
         };
-        (needs_check && obstacle.applies(state, id, spec, before, then)).then_some(reason)
+        (needs_check && fallback.has(obstacle, state, id)).then_some(reason)
     };
     let reasons = RollbackObstacle::ALL.into_iter().filter_map(explain);
-    reasons.map(|reason| format!("no automatic rollback to generation {to}: {reason}")).collect()
+    reasons
+        .map(|reason| format!("no automatic rollback to generation {}: {reason}", fallback.number))
+        .collect()
 }
 
 /// Why a generation that has never been healthy stays, although an earlier one was.
 pub(crate) fn skipped_rollback(state: &ClusterState, id: &VmId, vm: &Vm) -> Vec<String> {
-    let is_unproven =
-        vm.target_generation().is_some_and(|tried| tried.health_history != HealthHistory::EverHealthy);
-    let is_wanted = state.target_spec(vm).is_some_and(|spec| spec.update.rollback);
-    if is_unproven && is_wanted && state.fallback(id, vm).is_some() {
-        rollback_obstacles(state, id)
-    } else {
-        Vec::new()
-    }
+    let is_due = !vm.target_was_healthy() && state.rollback_candidate(id, vm).is_ok();
+    if is_due { rollback_obstacles(state, id) } else { Vec::new() }
 }
 
 #[cfg(test)]
@@ -61,14 +55,8 @@ mod tests {
     use blixard_model::definition::VolumeKind;
 
     use super::{rollback_obstacles, skipped_rollback};
-    use crate::fixture::{
-        Cluster, definition, deploy, place, policy, report, running, spec, starting, vm, volume,
-    };
+    use crate::fixture::{Cluster, place, policy, report, running, spec, starting, vm, volume};
     use crate::model::HealthStatus;
-
-    fn with_web(health: HealthStatus) -> Cluster {
-        with_spec(spec(200), health)
-    }
 
     fn with_volume() -> Definition {
         Definition { disks: vec![volume("data", 10, VolumeKind::Local)], ..spec(200) }
@@ -90,34 +78,21 @@ mod tests {
         found.join("\n")
     }
 
-    fn after(health: HealthStatus, spec: Definition) -> String {
-        let mut cluster = with_web(health);
-        cluster.deploy("web", "b", spec);
-        obstacles(&cluster)
-    }
-
     #[test]
-    fn ordinary_change_has_no_obstacle() {
-        assert_eq!(after(HealthStatus::Healthy, spec(300)), "");
-    }
-
-    #[test]
-    fn rollback_needs_healthy_generation() {
-        assert!(after(HealthStatus::Pending, spec(200)).ends_with("was ever healthy"));
-    }
-
-    #[test]
-    fn disabled_rollback_is_reported() {
+    fn warning_names_the_unmet_condition() {
+        use HealthStatus::{Healthy, Pending};
         let mut disabled = spec(200);
         disabled.update.rollback = false;
-        assert!(after(HealthStatus::Healthy, disabled).ends_with("`update.rollback` is false"));
-    }
-
-    #[test]
-    fn removed_volume_blocks_rollback() {
-        let mut cluster = with_spec(with_volume(), HealthStatus::Healthy);
-        cluster.deploy("web", "b", spec(200));
-        assert_eq!(obstacles(&cluster), "no automatic rollback to generation 1: the volumes differ");
+        for (first, health, second, expected) in [
+            (spec(200), Healthy, spec(300), ""),
+            (spec(200), Pending, spec(200), "no automatic rollback: no earlier generation was ever healthy"),
+            (spec(200), Healthy, disabled, "no automatic rollback: `update.rollback` is false"),
+            (with_volume(), Healthy, spec(200), "no automatic rollback to generation 1: the volumes differ"),
+        ] {
+            let mut cluster = with_spec(first, health);
+            cluster.deploy("web", "b", second);
+            assert_eq!(obstacles(&cluster), expected);
+        }
     }
 
     #[test]
@@ -131,8 +106,8 @@ mod tests {
 
     #[test]
     fn reduced_quota_blocks_rollback() {
-        let mut cluster = with_web(HealthStatus::Healthy);
-        cluster.ok(deploy(vec![definition("web", "b", spec(100))]));
+        let mut cluster = with_spec(spec(200), HealthStatus::Healthy);
+        cluster.deploy("web", "b", spec(100));
         cluster.ok(policy(r#"{"tenants":{"default":{"quota":{"memoryMib":150}}}}"#));
         assert!(obstacles(&cluster).contains("quota"));
     }

@@ -34,34 +34,21 @@ pub fn plan_id(
         }
     };
     let deployed = vms.iter().map(|definition| {
-        (
-            definition.vm.to_string(),
-            json!([
-                current(&definition.vm),
-                definition.closure.closure_digest,
-                definition.system,
-                definition.spec.to_legacy()
-            ]),
-        )
+        let VmDefinition { vm, closure, system, spec, .. } = definition;
+        (vm.to_string(), json!([current(vm), closure.closure_digest, system, spec.to_legacy()]))
     });
     let pruned =
         removed.iter().chain(rollout.data.renames.values()).map(|id| (id.to_string(), json!([current(id)])));
     let vms: BTreeMap<_, _> = deployed.chain(pruned).collect();
-    let plan = if !rollout.routes.is_empty() {
-        json!([
-            "blixard-plan-v1",
-            vms,
-            rollout.settings,
-            rollout.on_failure,
-            rollout.protection,
-            rollout.routes
-        ])
-    } else if !rollout.protection.is_empty() {
-        json!(["blixard-plan-v1", vms, rollout.settings, rollout.on_failure, rollout.protection])
-    } else if rollout.settings.is_empty() && rollout.on_failure == OnFailure::default() {
+    let DeployRollout { settings, on_failure, protection, routes, .. } = rollout;
+    let plan = if !routes.is_empty() {
+        json!(["blixard-plan-v1", vms, settings, on_failure, protection, routes])
+    } else if !protection.is_empty() {
+        json!(["blixard-plan-v1", vms, settings, on_failure, protection])
+    } else if settings.is_empty() && *on_failure == OnFailure::default() {
         json!(["blixard-plan-v1", vms])
     } else {
-        json!(["blixard-plan-v1", vms, rollout.settings, rollout.on_failure])
+        json!(["blixard-plan-v1", vms, settings, on_failure])
     };
     let plan = if rollout.data.settings.is_empty() { plan } else { json!([plan, rollout.data.settings]) };
     let plan = if rollout.guarded_paths.is_empty() { plan } else { json!([plan, rollout.guarded_paths]) };
@@ -77,12 +64,8 @@ mod tests {
 
     fn id(cluster: &Cluster, runner: &str, memory_mib: u64, removed: &[&str]) -> String {
         let removed = removed.iter().copied().map(vm).collect();
-        plan_id(
-            &cluster.state,
-            &[definition("web", runner, spec(memory_mib))],
-            &removed,
-            &DeployRollout::default(),
-        )
+        let vms = [definition("web", runner, spec(memory_mib))];
+        plan_id(&cluster.state, &vms, &removed, &DeployRollout::default())
     }
 
     #[test]

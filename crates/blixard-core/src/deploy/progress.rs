@@ -46,21 +46,7 @@ pub enum Stage {
 impl Stage {
     /// Whether the deployment stops waiting for this VM.
     pub fn is_final(&self) -> bool {
-        match self {
-            Self::Waiting(_)
-            | Self::Placing(_)
-            | Self::Fetching(_)
-            | Self::Starting(_)
-            | Self::Checking(_)
-            | Self::Switching(_) => false,
-            Self::Healthy(_)
-            | Self::Runs(_)
-            | Self::Succeeded
-            | Self::Scheduled
-            | Self::Stopped
-            | Self::Failed(_)
-            | Self::Superseded => true,
-        }
+        self.is_good() || matches!(self, Self::Failed(_) | Self::Superseded)
     }
 
     /// Whether the VM has reached its desired state.
@@ -98,8 +84,8 @@ fn discarded(state: &ClusterState, deployed: &DeployedVm) -> Option<Stage> {
         return None;
     }
     let record = state.rollouts.deployments.values().rev().find(|record| record.steps.contains_key(id))?;
-    let failure = record.failure.as_ref().filter(|_| !record.kept.is_empty())?;
-    Some(Stage::Failed(format!("deleted by the revert: {failure}")))
+    let failure = record.failure.as_ref()?;
+    (!record.kept.is_empty()).then(|| Stage::Failed(format!("deleted by the revert: {failure}")))
 }
 
 /// The stage of a VM whose step says more than its own status does.
@@ -115,13 +101,14 @@ fn stage_of_step(
     if step.after != deployed.generation || is_past || rollback_of(state, deployed).is_some() {
         return None;
     }
-    let failure = || {
-        step.cause
-            .as_ref()
-            .map(ToString::to_string)
-            .or_else(|| Some(deployment.failure.as_ref()?.to_string()))
+    let failure = || match &step.cause {
+        Some(cause) => cause.to_string(),
+        None => deployment.failure.as_ref().map_or_default(ToString::to_string),
     };
-    let failure = || failure().unwrap_or_default();
+    let failed = |summary: &str| Stage::Failed(format!("{summary}: {}", failure()));
+    // A revert counts as a failure once the earlier generation has reached its last stage.
+    let failed_if_final =
+        |stage: Stage, summary: &str| if stage.is_final() { failed(summary) } else { stage };
     let second = state.booting_goal(id).map(|(second, _)| second);
     let live = |generation| stage(state, second.unwrap_or(id), generation, waiting);
     match (step.phase, step.goal()) {
@@ -129,30 +116,21 @@ fn stage_of_step(
             let reason = turns.get(id).map_or_else(|| "it is next".to_owned(), ToString::to_string);
             Some(Stage::Waiting(if step.reverts { format!("to be reverted; {reason}") } else { reason }))
         }
-        (StepPhase::Skipped, _) if step.reverts => {
-            Some(Stage::Failed(format!("not reverted: {}", failure())))
-        }
-        (StepPhase::Skipped, _) => Some(Stage::Failed(format!("not updated: {}", failure()))),
+        (StepPhase::Skipped, _) if step.reverts => Some(failed("not reverted")),
+        (StepPhase::Skipped, _) => Some(failed("not updated")),
         (StepPhase::Superseded, _) => Some(Stage::Superseded),
-        (_, None) if step.renamed.is_some() => Some(match state.returning_vm(id) {
-            Some((old, vm)) => match stage(state, old, vm.target, waiting) {
-                stage if stage.is_final() => {
-                    Stage::Failed(format!("reverted to its name {old}: {}", failure()))
-                }
-                stage => stage,
-            },
-            None => Stage::Failed(format!("stopped by the revert: {}", failure())),
-        }),
-        (_, None) => Some(Stage::Failed(format!("stopped by the revert: {}", failure()))),
-        (StepPhase::Failed, Some(goal)) if step.reverts => {
-            Some(Stage::Failed(format!("the revert to generation {goal} failed too: {}", failure())))
-        }
-        (_, Some(goal)) if step.reverts => Some(match live(goal) {
-            stage if stage.is_final() => {
-                Stage::Failed(format!("reverted to generation {goal}: {}", failure()))
+        (_, None) => Some(match state.returning_vm(id) {
+            Some((old, vm)) if step.renamed.is_some() => {
+                failed_if_final(stage(state, old, vm.target, waiting), &format!("reverted to its name {old}"))
             }
-            stage => stage,
+            _ => failed("stopped by the revert"),
         }),
+        (StepPhase::Failed, Some(goal)) if step.reverts => {
+            Some(failed(&format!("the revert to generation {goal} failed too")))
+        }
+        (_, Some(goal)) if step.reverts => {
+            Some(failed_if_final(live(goal), &format!("reverted to generation {goal}")))
+        }
         // The revert has left the VM as it is, and says why.
         (StepPhase::Done, _) if step.cause.is_some() && deployment.failure.is_some() => {
             Some(Stage::Failed(failure()))
@@ -180,9 +158,10 @@ pub fn rollback_of<'a>(
 /// If a VM's deployed generation was rolled back, turns the final rollout stage of the earlier generation into a
 /// failure that reports the rollback. Other stages are unchanged.
 pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage) -> Stage {
-    let Some((rollback, target)) = rollback_of(state, deployed).filter(|_| stage.is_final()) else {
+    if !stage.is_final() {
         return stage;
-    };
+    }
+    let Some((rollback, target)) = rollback_of(state, deployed) else { return stage };
     let summary = rollback.describe(target);
     Stage::Failed(match stage {
         // Continue on a new line, because the rollback summary may end with the guest's console output.
@@ -195,11 +174,10 @@ pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage)
 
 /// Explains why a VM's new generation has not replaced the running one yet.
 pub fn runs_on(vm: &Vm, reason: &str) -> String {
-    let runs = vm
-        .run
-        .generation()
-        .map_or_default(|generation| format!("generation {generation} is still running: "));
-    format!("{runs}{reason}")
+    match vm.run.generation() {
+        Some(generation) => format!("generation {generation} is still running: {reason}"),
+        None => reason.to_owned(),
+    }
 }
 
 /// Describes a VM that may still run on its lost host. Only an operator can confirm that it does not.
@@ -220,14 +198,12 @@ fn stage(
     wanted: GenerationNumber,
     waiting: &BTreeMap<VmId, WaitingOn>,
 ) -> Stage {
-    let Some(vm) = state.vms.get(id) else {
-        return Stage::Superseded;
-    };
-    if vm.target != wanted {
-        return Stage::Superseded;
-    }
+    let Some(vm) = state.vms.get(id).filter(|vm| vm.target == wanted) else { return Stage::Superseded };
     if state.active_schedule(vm).is_some() {
-        return vm.run.host().filter(|_| vm.wanted()).map_or(Stage::Scheduled, Stage::Runs);
+        return match vm.run.host() {
+            Some(host) if vm.wanted() => Stage::Runs(host),
+            _ => Stage::Scheduled,
+        };
     }
     if vm.is_done() {
         return Stage::Succeeded;

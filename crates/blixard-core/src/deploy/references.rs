@@ -25,14 +25,8 @@ pub struct Dangling {
 
 impl Dangling {
     fn refuse(&mut self, vm: &VmId, key: &str, target: &VmId) {
-        self.refusals.push(
-            RolloutRejection::Dangling {
-                vm: vm.clone(),
-                key: key.to_owned(),
-                target: Box::new(target.clone()),
-            }
-            .into(),
-        );
+        let target = Box::new(target.clone());
+        self.refusals.push(RolloutRejection::Dangling { vm: vm.clone(), key: key.to_owned(), target }.into());
     }
 }
 
@@ -45,13 +39,8 @@ pub fn dangling(
     let mut found = Dangling::default();
     let deployed: BTreeMap<_, _> =
         workloads_of(specs.keys().copied(), &rollout.settings).into_values().zip(specs.values()).collect();
-    let removed: BTreeSet<_> = rollout
-        .data
-        .pruned
-        .iter()
-        .chain(rollout.data.renames.values())
-        .map(|id| state.workload_of(id))
-        .collect();
+    let outgoing = rollout.data.pruned.iter().chain(rollout.data.renames.values());
+    let removed: BTreeSet<_> = outgoing.map(|id| state.workload_of(id)).collect();
     let leaves = |workload: &VmId| {
         !deployed.contains_key(workload)
             && (state.is_workload_outgoing(workload) || !state.holds_domains(workload))
@@ -93,11 +82,7 @@ pub fn dangling(
                 if vm.tenant() == present.tenant() {
                     found.refuse(vm, AUTH, present);
                 } else {
-                    found.warnings.push(Note {
-                        vm: present.clone(),
-                        text: OTHER_TENANT.to_owned(),
-                        is_warning: true,
-                    });
+                    found.warnings.push(Note::warning(present, OTHER_TENANT.to_owned()));
                 }
             }
         }
@@ -124,14 +109,11 @@ pub fn to_workload(state: &ClusterState, id: &VmId) -> BTreeSet<String> {
         }
     }
     warnings.extend(opened_paths(state, workload));
-    let later = state
-        .rollouts
-        .settings
-        .iter()
-        .filter(|(vm, rules)| rules.after.contains(workload) && state.holds_domains(vm));
-    warnings.extend(
-        later.map(|(vm, _)| format!("{vm} names it in `{AFTER}`, and cannot be deployed without it")),
-    );
+    for (vm, rules) in &state.rollouts.settings {
+        if rules.after.contains(workload) && state.holds_domains(vm) {
+            warnings.insert(format!("{vm} names it in `{AFTER}`, and cannot be deployed without it"));
+        }
+    }
     warnings
 }
 

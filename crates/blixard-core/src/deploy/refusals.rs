@@ -16,11 +16,8 @@ pub fn missing(state: &ClusterState, vms: &[ValidatedVm]) -> Vec<Rejection> {
     let generated = generated_secrets::missing(state, vms);
     let mut found = Vec::new();
     for validated in vms {
-        let ids = validated
-            .spec
-            .secrets
-            .iter()
-            .filter_map(|name| SecretId::new(validated.vm.tenant().clone(), name).ok());
+        let names = validated.spec.secrets.iter();
+        let ids = names.filter_map(|name| SecretId::new(validated.vm.tenant().clone(), name).ok());
         let missing = ids.filter(|id| !state.secrets.values.contains_key(id) && !generated.contains_key(id));
         found.extend(missing.map(|id| SecretRejection::Missing { vm: validated.vm.clone(), id }.into()));
         let protection = replicas::protection(std::slice::from_ref(validated));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::VmId;
 
-use crate::ingress::state::{Cover, Ingress};
+use crate::ingress::state::{Cover, Guard, Ingress};
 use crate::model::command::Note;
 use crate::model::{ClusterState, Deployment};
 
@@ -17,11 +17,8 @@ pub fn notes(state: &ClusterState, number: u64, record: &Deployment) -> Vec<Note
     }
     let workloads: BTreeSet<_> = record.vms().map(|id| state.workload_of(id)).collect();
     // A URL that changes hands may leave its guard with a VM that has no step.
-    let domains: BTreeSet<_> = workloads
-        .iter()
-        .flat_map(|workload| state.ingress.claims_of(workload))
-        .map(|site| site.domain)
-        .collect();
+    let sites = workloads.iter().flat_map(|workload| state.ingress.claims_of(workload));
+    let domains: BTreeSet<_> = sites.map(|site| site.domain).collect();
     let neighbours = state.ingress.kept.keys().filter(|workload| {
         state.vms_of_workload(workload).any(|(_, vm)| vm.flake().matches(record.flake()))
             || state.ingress.claims_of(workload).any(|site| domains.contains(site.domain))
@@ -31,7 +28,7 @@ pub fn notes(state: &ClusterState, number: u64, record: &Deployment) -> Vec<Note
         let is_current = state.vms_of_workload(workload).all(|(_, vm)| vm.rollout.deployment <= Some(number));
         if is_current && !state.is_workload_outgoing(workload) {
             let texts = differences(state, workload).unwrap_or_default();
-            notes.extend(texts.into_iter().map(|text| Note { vm: workload.clone(), text, is_warning: true }));
+            notes.extend(texts.into_iter().map(|text| Note::warning(workload, text)));
         }
     }
     notes.extend(stale_orders(state, record));
@@ -61,7 +58,7 @@ fn stale_orders(state: &ClusterState, record: &Deployment) -> Vec<Note> {
             let text = format!(
                 "`update.after` names {left}, which is {restored} again; deploy the flake before you scale this VM"
             );
-            notes.push(Note { vm: vm.clone(), text, is_warning: true });
+            notes.push(Note::warning(vm, text));
         }
     }
     notes
@@ -91,11 +88,9 @@ fn differences(state: &ClusterState, workload: &VmId) -> Option<Vec<String>> {
                 ("schedule", kept.schedule != earlier.schedule),
                 ("to", kept.to != earlier.to),
             ];
-            texts.extend(
-                keys.iter()
-                    .filter(|(_, differs)| *differs)
-                    .map(|(key, _)| format!("it keeps the safer `backup.{key}` {UNTIL}")),
-            );
+            for (key, _) in keys.iter().filter(|(_, differs)| *differs) {
+                texts.push(format!("it keeps the safer `backup.{key}` {UNTIL}"));
+            }
         }
         (None, _) => {}
     }
@@ -129,7 +124,7 @@ fn differences(state: &ClusterState, workload: &VmId) -> Option<Vec<String>> {
 /// The guards that a rollback replaces with earlier ones that may admit more clients.
 fn weakened_guards(state: &ClusterState, id: &VmId, workload: &VmId) -> Option<Vec<String>> {
     let (_, _, step) = state.latest_step(id).filter(|(_, record, _)| record.kind.is_rollback())?;
-    let left = step.before.or(step.renamed.as_ref().map(|renamed| renamed.generation))?;
+    let left = step.earlier_generation()?;
     let newer = Ingress::of(workload, state.settings_of(state.vms.get(id)?.generations.get(&left)?));
     let kept = state.ingress.kept.get(workload).map_or_default(Vec::as_slice);
     let mut lost = Vec::new();
@@ -138,11 +133,8 @@ fn weakened_guards(state: &ClusterState, id: &VmId, workload: &VmId) -> Option<V
             guard.add_to(&mut lost);
         }
     }
-    Some(
-        lost.iter()
-            .map(|guard| format!("its earlier guard replaces {guard}, and may admit more clients"))
-            .collect(),
-    )
+    let describe = |guard: &Guard| format!("its earlier guard replaces {guard}, and may admit more clients");
+    Some(lost.iter().map(describe).collect())
 }
 
 fn routes(state: &ClusterState, workload: &VmId, defined: &Ingress) -> Vec<String> {

@@ -8,7 +8,7 @@ use crate::deploy::validate::ValidatedVm;
 use crate::model::command::DeployRollout;
 use crate::model::rejection::{Rejection, RenameObstacle};
 use crate::model::{ClusterState, HandoverStage};
-use crate::rollout::rules::workloads_of;
+use crate::rollout::rules::{split_replica, workloads_of};
 
 /// The old name of each VM that is renamed now, and the refusals of the other renames. `absent` has the deployed VMs that the
 /// flake no longer defines, and is `None` if only a part of the flake is deployed.
@@ -56,26 +56,21 @@ pub fn surplus(
 ) -> BTreeSet<VmId> {
     let renamed: BTreeSet<_> = renames.values().collect();
     let groups: BTreeSet<_> = renamed.iter().map(|old| state.workload_of(old)).collect();
-    absent
-        .iter()
-        .filter(|id| groups.contains(state.workload_of(id)) && !renamed.contains(id))
-        .cloned()
-        .collect()
+    let surplus = absent.iter().filter(|id| groups.contains(state.workload_of(id)) && !renamed.contains(id));
+    surplus.cloned().collect()
 }
 
 /// The VM that has had the place of `new` in the workload `from`. A single VM corresponds to a group's first replica.
 fn former_member(state: &ClusterState, new: &VmId, workload: &VmId, from: &VmId) -> VmId {
-    let index = new
-        .name()
-        .as_str()
-        .rsplit_once('-')
-        .filter(|_| new != workload)
-        .and_then(|(_, index)| index.parse().ok());
+    let index = if new == workload { None } else { split_replica(new).map(|(_, index)| index) };
     let is_single = match index {
         None => state.replicas_of(from).is_empty(),
         Some(index) => index == 0 && (state.vms.contains_key(from) || state.has_data(from)),
     };
-    from.replica(index.unwrap_or(0)).ok().filter(|_| !is_single).unwrap_or_else(|| from.clone())
+    match from.replica(index.unwrap_or(0)) {
+        Ok(replica) if !is_single => replica,
+        _ => from.clone(),
+    }
 }
 
 fn is_due(state: &ClusterState, old: &VmId, new: &VmId, absent: Option<&BTreeSet<VmId>>) -> bool {
@@ -106,12 +101,12 @@ fn undone_rename<'a>(
     workload: &VmId,
     absent: Option<&BTreeSet<VmId>>,
 ) -> Option<&'a VmId> {
-    let heir = state.renamed_to(id).filter(|_| !state.vms.contains_key(id) && !state.has_data(id))?;
-    let names_it = state
-        .data
-        .settings
-        .get(heir)
-        .is_some_and(|settings| settings.renamed_from.as_ref() == Some(workload));
+    if state.vms.contains_key(id) || state.has_data(id) {
+        return None;
+    }
+    let heir = state.renamed_to(id)?;
+    let settings = state.data.settings.get(heir);
+    let names_workload = settings.is_some_and(|settings| settings.renamed_from.as_ref() == Some(workload));
     let was_rolled_back = state.vms.get(heir)?.generations.values().next_back()?.built_as(heir) == id;
-    (absent?.contains(heir) && (names_it || was_rolled_back)).then_some(heir)
+    (absent?.contains(heir) && (names_workload || was_rolled_back)).then_some(heir)
 }

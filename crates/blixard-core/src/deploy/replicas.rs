@@ -2,38 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::VmId;
 use blixard_model::settings::{DataSettings, Protection, Rollout, Routes};
+use blixard_model::{Definition, VmId};
 
 use crate::deploy::validate::ValidatedVm;
 use crate::model::command::{DeployData, DeployRollout};
 
+/// One part of each definition, by the name of the VM or group. Defaults are omitted.
+fn parts<T: Default + PartialEq>(vms: &[ValidatedVm], part: impl Fn(&Definition) -> T) -> BTreeMap<VmId, T> {
+    let all = vms.iter().map(|vm| (vm.vm.clone(), part(&vm.definition)));
+    all.filter(|(_, value)| *value != T::default()).collect()
+}
+
 /// The rollout settings that differ from the default, by the name of the VM or group.
 pub fn settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, Rollout> {
     // A VM that has settings here is updated step by step, which its backups and domains must not cause.
-    let all = vms.iter().map(|vm| {
-        let rollout = vm.definition.rollout();
-        (vm.vm.clone(), Rollout { protection: Protection::default(), routes: Routes::new(), ..rollout })
-    });
-    all.filter(|(_, rollout)| !rollout.is_default()).collect()
+    parts(vms, |definition| Rollout {
+        protection: Protection::default(),
+        routes: Routes::new(),
+        ..definition.rollout()
+    })
 }
 
 /// The settings for backups and the rollback of data that differ from the default, by the same names.
 pub fn protection(vms: &[ValidatedVm]) -> BTreeMap<VmId, Protection> {
-    let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.protection()));
-    all.filter(|(_, protection)| !protection.is_default()).collect()
-}
-
-/// The settings of the ports that have any, by the same names.
-pub fn routes(vms: &[ValidatedVm]) -> BTreeMap<VmId, Routes> {
-    let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.routes()));
-    all.filter(|(_, routes)| !routes.is_empty()).collect()
+    parts(vms, Definition::protection)
 }
 
 /// The remaining settings that differ from the default, by the same names.
 pub fn data_settings(vms: &[ValidatedVm]) -> BTreeMap<VmId, DataSettings> {
-    let all = vms.iter().map(|vm| (vm.vm.clone(), vm.definition.data_settings()));
-    all.filter(|(_, settings)| !settings.is_default()).collect()
+    parts(vms, Definition::data_settings)
 }
 
 /// Everything that a deployment stores about these VMs and groups beside their specs.
@@ -41,17 +39,9 @@ pub fn rollout(vms: &[ValidatedVm]) -> DeployRollout {
     DeployRollout {
         settings: settings(vms),
         protection: protection(vms),
-        routes: routes(vms),
-        guarded_paths: vms
-            .iter()
-            .map(|vm| (vm.vm.clone(), vm.definition.guarded_paths()))
-            .filter(|(_, ports)| !ports.is_empty())
-            .collect(),
-        check_options: vms
-            .iter()
-            .map(|vm| (vm.vm.clone(), vm.definition.health.check_options()))
-            .filter(|(_, options)| !options.is_empty())
-            .collect(),
+        routes: parts(vms, Definition::routes),
+        guarded_paths: parts(vms, Definition::guarded_paths),
+        check_options: parts(vms, |definition| definition.health.check_options()),
         data: Box::new(DeployData { settings: data_settings(vms), ..DeployData::default() }),
         ..DeployRollout::default()
     }
@@ -81,23 +71,19 @@ pub fn expand(vms: Vec<ValidatedVm>) -> Vec<ValidatedVm> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{SYSTEM, spec, store_path, vm};
+    use crate::deploy::tests::validated;
+    use crate::fixture::{spec, store_path, vm};
 
     fn flake() -> Vec<ValidatedVm> {
-        let one = |(name, replicas)| ValidatedVm {
-            vm: vm(name),
-            drv: store_path("runner.drv"),
-            out: store_path(name),
-            system: SYSTEM.to_owned(),
-            spec: spec(100),
-            definition: blixard_model::Definition { replicas, ..spec(100) }.into(),
-        };
-        [("db", None), ("web", Some(2))].map(one).to_vec()
+        vec![
+            validated("db", "db", spec(100)),
+            validated("web", "web", Definition { replicas: Some(2), ..spec(100) }),
+        ]
     }
 
     #[test]
     fn group_becomes_replicas_of_one_runner() {
-        let expanded: Vec<_> = expand(flake()).into_iter().map(|one| (one.vm, one.out)).collect();
+        let expanded: Vec<_> = expand(flake()).into_iter().map(|replica| (replica.vm, replica.out)).collect();
         let expected = [("db", "db"), ("web-0", "web"), ("web-1", "web")];
         assert_eq!(expanded, expected.map(|(name, runner)| (vm(name), store_path(runner))));
         assert_eq!(count(&flake()), 3);

@@ -13,6 +13,7 @@ use super::spec_diff::{SpecChange, compare_definitions};
 use crate::model::command::{Command, Envelope, RolloutCommand};
 use crate::model::rejection::Rejection;
 use crate::model::{ClusterState, Deletion, Deployment, DeploymentKind, EventKind, Principal, Vm};
+use crate::rollout::rules::split_replica;
 use crate::time::UnixMillis;
 
 /// Returns the record that a rollback would create now, with what it would keep as its notes. `state` is a copy that is
@@ -105,13 +106,8 @@ impl fmt::Display for NotRestored {
 impl Undone {
     /// What a record undoes, if it is a rollback of a flake.
     pub const fn by(record: &Deployment) -> Option<Self> {
-        match record.kind {
-            DeploymentKind::Rollback { from, to } => Some(Self { from, to }),
-            DeploymentKind::Deploy
-            | DeploymentKind::VmRollback
-            | DeploymentKind::Secret { .. }
-            | DeploymentKind::Scale => None,
-        }
+        let DeploymentKind::Rollback { from, to } = record.kind else { return None };
+        Some(Self { from, to })
     }
 
     /// The deployment that is undone or, with `--to`, the one that is restored.
@@ -289,7 +285,6 @@ pub fn untouched(state: &ClusterState, rollback: &Deployment) -> BTreeSet<NotRes
 
 /// The existing group of which a deleted VM was a replica, judging by its name.
 fn former_group(state: &ClusterState, id: &VmId) -> Option<VmId> {
-    let (name, index) = id.name().as_str().rsplit_once('-')?;
-    let group = VmId::new(id.tenant().clone(), name.parse().ok()?).ok()?;
-    (index.parse::<u32>().is_ok() && !state.replicas_of(&group).is_empty()).then_some(group)
+    let (group, _) = split_replica(id)?;
+    (!state.replicas_of(&group).is_empty()).then_some(group)
 }

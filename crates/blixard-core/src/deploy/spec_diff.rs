@@ -34,10 +34,11 @@ pub fn compare_definitions(
     if before == after {
         return Vec::new();
     }
-    let seen = differences(&boot_view(before.0), &boot_view(after.0));
-    let is_seen = |key: &str| seen.iter().any(|seen| seen.key.starts_with(key) || key.starts_with(&seen.key));
+    let boot_changes = differences(&boot_view(before.0), &boot_view(after.0));
+    let needs_boot =
+        |key: &str| boot_changes.iter().any(|boot| boot.key.starts_with(key) || key.starts_with(&boot.key));
     let change =
-        |Difference { key, before, after }| SpecChange { restarts: is_seen(&key), key, before, after };
+        |Difference { key, before, after }| SpecChange { restarts: needs_boot(&key), key, before, after };
     before.1.definition(before.0).differences(&after.1.definition(after.0)).into_iter().map(change).collect()
 }
 
@@ -85,13 +86,9 @@ pub(super) fn kept(state: &ClusterState, workload: &VmId, settings: &Settings) -
     }
     let wanted: BTreeSet<_> = Ingress::of(workload, settings).claims().map(|site| site.location()).collect();
     for site in state.ingress.claims_of(workload).filter(|site| wanted.contains(&site.location())) {
-        changes.extend(
-            state
-                .ingress
-                .rival(&site)
-                .filter(|rival| !state.is_workload_outgoing(rival))
-                .map(|rival| change(format!("servedBy.{}", site.location()), json!(rival), json!(workload))),
-        );
+        if let Some(rival) = state.ingress.rival(&site).filter(|rival| !state.is_workload_outgoing(rival)) {
+            changes.push(change(format!("servedBy.{}", site.location()), json!(rival), json!(workload)));
+        }
     }
     changes
 }
@@ -137,9 +134,8 @@ mod tests {
         let with = |size| Definition { disks: vec![volume("data", size, VolumeKind::Local)], ..spec(100) };
         assert_eq!(lines(&with(10), &with(20)), ["volumes[0].sizeMib: 10 -> 20"]);
         let removed = compare(&with(10), &spec(100));
-        assert_eq!(
-            (removed.len(), removed[0].key.as_str(), &removed[0].after),
-            (1, "volumes[0]", &Value::Null)
-        );
+        assert_eq!(removed.len(), 1);
+        assert_eq!(removed[0].key.as_str(), "volumes[0]");
+        assert_eq!(&removed[0].after, &Value::Null);
     }
 }

@@ -52,7 +52,7 @@ fn switch_of(state: &ClusterState, next: &VmDefinition, rollout: &DeployRollout)
 
 /// `old` is `None` if the builder does not have the running guest's runner.
 pub fn warnings(workload: &VmId, old: Option<&GuestContents>, new: &GuestContents) -> Vec<Note> {
-    let warning = |text: &str| Note { vm: workload.clone(), text: one_line(text), is_warning: true };
+    let warning = |text: &str| Note::warning(workload, one_line(text));
     let Some(old) = old else {
         return vec![warning(
             "the builder lacks the running generation, so it cannot list the changes that a switch does not apply; \

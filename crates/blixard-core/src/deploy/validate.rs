@@ -17,6 +17,7 @@ use crate::deploy::microvm_nix::{self, AdoptedItems};
 use crate::model::second_name;
 use crate::network::plan::{LINK_PREFIX, TUNNEL_LINK};
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
+use crate::rollout::rules::split_replica;
 use crate::vm::rules::claims::may_share;
 
 /// Maximum size of a spec's JSON. A host receives the specs of all its VMs in one message, and at this size 2,000 specs
@@ -82,14 +83,14 @@ impl ValidationError {
         if self.output == FlakeOutput::Configurations && matches!(self.problem, ValidationProblem::Name(_)) {
             return parent;
         }
-        format!("{parent}.{}", shown(&self.attribute))
+        format!("{parent}.{}", attribute_source(&self.attribute))
     }
 }
 
 /// The path of the flake's attribute set that contains a VM, for error messages.
 fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
     match host {
-        Some(host) => format!("{}.{}: microvm.vms", output.name(), shown(host)),
+        Some(host) => format!("{}.{}: microvm.vms", output.name(), attribute_source(host)),
         None => output.name().to_owned(),
     }
 }
@@ -103,7 +104,7 @@ fn of_spec(error: &SpecError) -> String {
 }
 
 /// Formats an attribute name as Nix source on one line, quoted unless it is a plain identifier.
-fn shown(attribute: &str) -> String {
+fn attribute_source(attribute: &str) -> String {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"_-'".contains(&byte);
     let starts = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
     if attribute.bytes().all(is_part) && attribute.as_bytes().first().is_some_and(starts) {
@@ -216,7 +217,7 @@ impl ValidationProblem {
 pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<ValidationError>> {
     let mut admitted = Vec::new();
     let mut problems = Vec::new();
-    let mut seen = Seen::default();
+    let mut names = AdmittedNames::default();
     for mut vm in evaluated {
         let (output, attribute) = (vm.output, vm.attribute.clone());
         let adopted = AdoptedItems::take(&mut vm.spec);
@@ -228,10 +229,10 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
             ),
         };
         let converted = refusals.is_some();
-        let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
+        let name = format!("{}.{}", parent_of(output, host.as_deref()), attribute_source(&attribute));
         let obstacles = refusals.map_or_default(|refusals| obstacles(vm.spec.clone(), refusals));
         let checked = if obstacles.is_empty() {
-            admit_one(vm).and_then(|vm| seen.record(name, vm))
+            admit_vm(vm).and_then(|vm| names.record(name, vm))
         } else {
             Err(obstacles)
         };
@@ -256,14 +257,14 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
 /// The VM IDs and exclusive resources (such as MAC addresses) of the VMs validated so far, each with the flake
 /// attribute that defines it.
 #[derive(Debug, Default)]
-struct Seen {
+struct AdmittedNames {
     vms: BTreeMap<VmId, String>,
     /// The number of replicas of each group in `vms`.
     groups: BTreeMap<VmId, u32>,
     claims: BTreeMap<Claim, Vec<(String, Definition)>>,
 }
 
-impl Seen {
+impl AdmittedNames {
     /// Finds a name that both a replica and a flake attribute have.
     fn replica_conflict(&self, vm: &ValidatedVm) -> Option<ValidationProblem> {
         if let Some(other) = self.group_with(&vm.vm) {
@@ -276,11 +277,9 @@ impl Seen {
 
     /// The flake attribute of the group that has a replica with this name.
     fn group_with(&self, replica: &VmId) -> Option<&String> {
-        let (name, index) = replica.name().as_str().rsplit_once('-')?;
-        let group = VmId::new(replica.tenant().clone(), name.parse().ok()?).ok()?;
-        let index: u32 = index.parse().ok()?;
+        let (group, index) = split_replica(replica)?;
         let is_replica = index < *self.groups.get(&group)? && group.replica(index).ok()? == *replica;
-        self.vms.get(&group).filter(|_| is_replica)
+        if is_replica { self.vms.get(&group) } else { None }
     }
 
     fn record(&mut self, name: String, vm: ValidatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
@@ -342,15 +341,8 @@ pub fn salvage(mut vm: EvaluatedVm) -> Option<ValidatedVm> {
         };
     };
     let id = VmId::new(definition.tenant.clone(), name_of(vm.output, &vm.attribute).ok()?).ok()?;
-    let spec = definition.spec();
-    Some(ValidatedVm {
-        vm: id,
-        drv: vm.drv,
-        out: vm.out,
-        system: vm.system,
-        definition: definition.into(),
-        spec,
-    })
+    let EvaluatedVm { drv, out, system, .. } = vm;
+    Some(ValidatedVm { vm: id, drv, out, system, spec: definition.spec(), definition: definition.into() })
 }
 
 fn name_of(output: FlakeOutput, attribute: &str) -> Result<VmName, NameError> {
@@ -360,7 +352,7 @@ fn name_of(output: FlakeOutput, attribute: &str) -> Result<VmName, NameError> {
     }
 }
 
-fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
+fn admit_vm(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
     let EvaluatedVm { output, attribute, drv, out, system, spec } = evaluated;
     let name = name_of(output, &attribute).map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
@@ -371,11 +363,9 @@ fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProble
             }
             let spec = definition.spec();
             let vm = VmId::new(definition.tenant.clone(), name).map_err(|error| vec![error.into()])?;
-            if let Some(replicas) = definition.replicas {
-                let last = vm.replica(replicas.saturating_sub(1));
-                last.map_err(|error| vec![ValidationProblem::ReplicaName(error)])?;
-            }
-            let longest = definition.replicas.and_then(|count| vm.replica(count.saturating_sub(1)).ok());
+            let last_replica = definition.replicas.map(|count| vm.replica(count.saturating_sub(1)));
+            let longest =
+                last_replica.transpose().map_err(|error| vec![ValidationProblem::ReplicaName(error)])?;
             if definition.update.strategy == UpdateStrategy::Surge
                 && second_name(longest.as_ref().unwrap_or(&vm)).is_none()
             {
@@ -404,8 +394,10 @@ fn admit_spec(json: &Value) -> Result<Definition, Vec<ValidationProblem>> {
 fn too_large(json: &Value) -> Option<ValidationProblem> {
     let size = |value: &Value| value.to_string().len();
     let whole = size(json);
-    let keys = json.as_object().filter(|_| whole > SPEC_MAX_BYTES)?;
-    let (size, key) = keys.iter().map(|(key, value)| (size(value), key.clone())).max()?;
+    if whole <= SPEC_MAX_BYTES {
+        return None;
+    }
+    let (size, key) = json.as_object()?.iter().map(|(key, value)| (size(value), key.clone())).max()?;
     Some(ValidationProblem::TooLarge { key, size, whole })
 }
 
@@ -414,33 +406,28 @@ fn unsupported(definition: &Definition) -> Vec<ValidationProblem> {
     let has_no_link =
         |interface: &Interface| interface.kind == InterfaceKind::Macvtap && interface.macvtap.is_none();
     // Such a macvtap would bypass the isolation of the cluster network.
-    let is_on_own_link = |interface: &Interface| {
+    let is_on_cluster_link = |interface: &Interface| {
         let link = interface.macvtap.as_ref().map_or("", |macvtap| &macvtap.link);
         link.starts_with(LINK_PREFIX) || link == TUNNEL_LINK
     };
-    let asked = [
-        (
-            definition.interfaces.iter().any(has_no_link),
-            "interfaces",
-            "macvtap interfaces without `macvtap.link`",
-        ),
-        (
-            definition.interfaces.iter().any(is_on_own_link),
-            "interfaces",
-            "macvtap interfaces on `bx*` or `blixard-wg`",
-        ),
-        (!is_supported(definition.hypervisor), "hypervisor", "guests under crosvm"),
-        (
-            definition.shares.iter().any(is_hidden),
+    let mut found = Vec::new();
+    let mut refuse = |key, what| found.push(ValidationProblem::Unsupported { key, what });
+    if definition.interfaces.iter().any(has_no_link) {
+        refuse("interfaces", "macvtap interfaces without `macvtap.link`");
+    }
+    if definition.interfaces.iter().any(is_on_cluster_link) {
+        refuse("interfaces", "macvtap interfaces on `bx*` or `blixard-wg`");
+    }
+    if !is_supported(definition.hypervisor) {
+        refuse("hypervisor", "guests under crosvm");
+    }
+    if definition.shares.iter().any(is_hidden) {
+        refuse(
             "shares",
             "9p shares under /home, /root, /run/user, /tmp or /var/tmp (virtiofs can share these)",
-        ),
-    ];
-    asked
-        .into_iter()
-        .filter(|(asked, ..)| *asked)
-        .map(|(_, key, what)| ValidationProblem::Unsupported { key, what })
-        .collect()
+        );
+    }
+    found
 }
 
 /// Whether VMs can run under this hypervisor. crosvm puts its devices into separate namespaces, which the VM sandbox

@@ -12,18 +12,21 @@ use super::state::{
 use crate::access::state::TenantRole;
 use crate::apply::ApplyContext;
 use crate::model::command::{AutomationCommand, Deploy, GitopsControl, GitopsReport, GitopsRound, Outcome};
-use crate::model::rejection::{GitopsRejection as Refused, GitopsRejection, Rejection};
+use crate::model::rejection::{GitopsRejection as Refused, Rejection};
 use crate::model::{
     ClusterState, Deployment, DeploymentKind, DeploymentResult, EventKind, FAILED_BUILDS_KEPT, FailedBuild,
     Feature, cut_reason,
 };
 use crate::notify::state::{Receiver, ReceiverPolicy};
 
+fn building_attempt(tracker: &mut Tracker) -> Option<&mut Attempt> {
+    tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building)
+}
+
 /// Outdates the poll or the build in progress.
 fn begin_round(tracker: &mut Tracker, context: ApplyContext) {
     (tracker.round, tracker.revision) = (context.revision, context.revision);
-    if let Some(attempt) = tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building)
-    {
+    if let Some(attempt) = building_attempt(tracker) {
         attempt.stage = AttemptStage::Cancelled;
     }
 }
@@ -113,7 +116,9 @@ impl ClusterState {
 
     fn pause_gitops(&mut self, name: &GitopsName, rollback: Option<u64>, context: ApplyContext) {
         let Some(tracker) = self.gitops.get_mut(name) else { return };
-        tracker.declared = tracker.declared.filter(|_| rollback.is_none());
+        if rollback.is_some() {
+            tracker.declared = None;
+        }
         tracker.pause = Some(GitopsPause { by: context.by, at: context.at, rollback });
         tracker.requests.served = tracker.requests.last;
         begin_round(tracker, context);
@@ -170,7 +175,7 @@ impl ClusterState {
                 });
                 let is_undone =
                     |last: &Attempt| matches!(last.stage, AttemptStage::Ended { .. }) && !last.is_deployed();
-                if requests.last_forced > requests.served || tracker.attempt.as_ref().is_none_or(is_undone) {
+                if requests.is_forced() || tracker.attempt.as_ref().is_none_or(is_undone) {
                     tracker.declared = None;
                 }
                 let is_take_over = requests.last_take_over > requests.served;
@@ -191,16 +196,12 @@ impl ClusterState {
                 Some(GitopsChange::Accepted { commit: commit.clone() })
             }
             GitopsReport::Unchanged => {
-                let attempt =
-                    tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building);
-                let attempt = attempt.ok_or_else(outdated)?;
+                let attempt = building_attempt(tracker).ok_or_else(outdated)?;
                 attempt.stage = AttemptStage::Unchanged;
                 Some(GitopsChange::Deployed { commit: attempt.commit.clone() })
             }
             GitopsReport::Failed(failure) => {
-                let attempt =
-                    tracker.attempt.as_mut().filter(|attempt| attempt.stage == AttemptStage::Building);
-                let attempt = attempt.ok_or_else(outdated)?;
+                let attempt = building_attempt(tracker).ok_or_else(outdated)?;
                 attempt.stage = AttemptStage::Failed(failure.clone());
                 Some(GitopsChange::Failed { commit: attempt.commit.clone(), reason: failure.reason.clone() })
             }
@@ -274,16 +275,14 @@ impl ClusterState {
     fn note_gitops(&mut self, name: &GitopsName, change: GitopsChange, context: ApplyContext) {
         self.note(context, EventKind::Gitops { name: name.clone(), change });
     }
-}
 
-impl ClusterState {
     pub(crate) fn change_automation(
         &mut self,
         command: &AutomationCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if !self.has(command.feature()) {
-            return Err(GitopsRejection::Unsupported.into());
+            return Err(Refused::Unsupported.into());
         }
         match command {
             AutomationCommand::Control { name, control } => {
@@ -298,9 +297,9 @@ impl ClusterState {
             }
             AutomationCommand::DeliveryStatus { name, error, heartbeat_error } => {
                 let Some(receiver) = self.receivers.get_mut(name) else { return Ok(Outcome::Unchanged) };
-                let is_news = receiver.error.is_some() != error.is_some();
+                let has_changed = receiver.error.is_some() != error.is_some();
                 (receiver.error, receiver.heartbeat_error) = (error.clone(), heartbeat_error.clone());
-                if is_news {
+                if has_changed {
                     self.note(context, EventKind::Delivery { name: name.clone(), error: error.clone() });
                 }
             }

@@ -11,27 +11,14 @@ use crate::notify::state::{Alert, Topic};
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum AutomationCommand {
     /// A user's request.
-    Control {
-        name: GitopsName,
-        control: GitopsControl,
-    },
+    Control { name: GitopsName, control: GitopsControl },
     /// A builder's report.
-    Report {
-        round: GitopsRound,
-        report: GitopsReport,
-    },
+    Report { round: GitopsRound, report: GitopsReport },
     /// A receiver has accepted a message.
-    Delivered {
-        name: ReceiverName,
-        raised: Vec<Alert>,
-        cleared: Vec<Topic>,
-    },
+    Delivered { name: ReceiverName, raised: Vec<Alert>, cleared: Vec<Topic> },
     /// The errors of a receiver have changed.
-    DeliveryStatus {
-        name: ReceiverName,
-        error: Option<String>,
-        heartbeat_error: Option<String>,
-    },
+    DeliveryStatus { name: ReceiverName, error: Option<String>, heartbeat_error: Option<String> },
+    /// Records a failed build, and drops the oldest record beyond the limit.
     BuildFailed(FailedBuild),
 }
 
@@ -61,10 +48,7 @@ pub enum GitopsControl {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum GitopsReport {
     /// The poll found nothing to build.
-    Checked {
-        serves: u64,
-        obstacle: Option<Obstacle>,
-    },
+    Checked { serves: u64, obstacle: Option<Obstacle> },
     /// The outcome's revision is the attempt's round.
     Accepted {
         serves: u64,
@@ -74,6 +58,7 @@ pub enum GitopsReport {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         warning: Option<String>,
     },
+    /// The attempt has ended before its deployment.
     Failed(AttemptFailure),
     /// The commit is built, and deploying it would only undo `vm scale`. Needs state machine version 11.
     Unchanged,

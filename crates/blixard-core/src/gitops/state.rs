@@ -201,25 +201,25 @@ impl Tracker {
 
     /// The last accepted commit, unless the next poll must build it again. Only a forced request repeats a rollout.
     pub fn settled_commit(&self) -> Option<&CommitId> {
-        let attempt = self.attempt.as_ref().filter(|_| !self.requests.is_forced())?;
+        let attempt = self.attempt.as_ref()?;
         let is_settled = match &attempt.stage {
             AttemptStage::Building | AttemptStage::Cancelled => false,
             AttemptStage::Failed(_) => !self.requests.is_pending() && !attempt.will_retry(),
             AttemptStage::Unchanged | AttemptStage::Deploying { .. } | AttemptStage::Ended { .. } => true,
         };
-        is_settled.then_some(&attempt.commit)
+        (is_settled && !self.requests.is_forced()).then_some(&attempt.commit)
     }
 
     /// The commits that the next poll need not fetch. A request checks a refused one again.
     pub fn known_commits(&self) -> Vec<CommitId> {
-        let refused = self.obstacle.as_ref().filter(|_| !self.requests.is_pending());
+        let refused = if self.requests.is_pending() { None } else { self.obstacle.as_ref() };
         let refused = refused.and_then(|obstacle| obstacle.commit.as_ref());
         self.settled_commit().into_iter().chain(refused).cloned().collect()
     }
 
     /// The commit from which the next one must descend.
     pub fn required_ancestor(&self) -> Option<&CommitId> {
-        self.attempt.as_ref().filter(|_| !self.requests.is_forced()).map(|attempt| &attempt.commit)
+        if self.requests.is_forced() { None } else { self.attempt.as_ref().map(|attempt| &attempt.commit) }
     }
 }
 

@@ -125,6 +125,12 @@ impl ClusterState {
         }
     }
 
+    fn withdraw_from_clients(&mut self, id: &VmId, context: ApplyContext) {
+        if self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
+            self.withdraw(id, context);
+        }
+    }
+
     /// Whether the deadline of a host's drain has passed.
     pub(crate) fn is_drain_overdue(&self, node: NodeId, context: ApplyContext) -> bool {
         self.nodes.get(&node).is_some_and(|host| {
@@ -140,13 +146,13 @@ impl ClusterState {
         from: NodeId,
         context: ApplyContext,
     ) -> Result<(), Rejection> {
-        let Some(vm) = self.vms.get(id).filter(|vm| vm.rollout.group.is_some()) else { return Ok(()) };
+        if self.vms.get(id).is_none_or(|vm| vm.rollout.group.is_none()) {
+            return Ok(());
+        }
         if !self.is_drain_overdue(from, context) && !Budgets::default().take(self, id) {
             return Err(RolloutRejection::Budget { vm: id.clone() }.into());
         }
-        if self.has_clients(id, vm) {
-            self.withdraw(id, context);
-        }
+        self.withdraw_from_clients(id, context);
         Ok(())
     }
 

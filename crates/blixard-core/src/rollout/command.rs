@@ -86,6 +86,12 @@ pub struct Note {
     pub is_warning: bool,
 }
 
+impl Note {
+    pub(crate) fn warning(vm: &VmId, text: String) -> Self {
+        Self { vm: vm.clone(), text, is_warning: true }
+    }
+}
+
 impl std::fmt::Display for Note {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}{}: {}", if self.is_warning { "warning: " } else { "" }, self.vm, self.text)
@@ -98,38 +104,21 @@ impl std::fmt::Display for Note {
 pub enum RolloutCommand {
     /// Takes the steps that [`super::frozen::plan`] finds due at the command's time. The leader proposes it.
     Advance,
-    Control {
-        deployment: u64,
-        control: Control,
-    },
+    /// It is rejected once the deployment has ended.
+    Control { deployment: u64, control: Control },
     /// Returns a flake's VMs to the generations that they had after deployment `to`. Without `to`, undoes the latest
     /// deployment that the caller may change. The outcome is `Deployed`.
-    Rollback {
-        to: Option<u64>,
-    },
+    Rollback { to: Option<u64> },
     /// Like `Rollback`, for the flake of the deployment `of`. It is rejected unless it does what a preview has `shown`.
-    Undo {
-        of: u64,
-        to: Option<u64>,
-        shown: Option<ShownRollback>,
-    },
+    Undo { of: u64, to: Option<u64>, shown: Option<ShownRollback> },
     /// Returns a VM or a group to a generation, by default the previous one that was healthy. The outcome is
     /// `Deployed`.
-    RollbackVm {
-        vm: VmId,
-        generation: Option<GenerationNumber>,
-    },
+    RollbackVm { vm: VmId, generation: Option<GenerationNumber> },
     /// Sets the number of a group's replicas until its next deployment. The outcome is `Deployed`. Needs state machine
     /// version 10.
-    Scale {
-        group: VmId,
-        replicas: u32,
-    },
+    Scale { group: VmId, replicas: u32 },
     /// Stops VMs that are to be pruned, because `successor` has no host beside them. Needs state machine version 11.
-    MakeRoom {
-        vms: Vec<VmId>,
-        successor: VmId,
-    },
+    MakeRoom { vms: Vec<VmId>, successor: VmId },
 }
 
 /// The part of a flake's history that a preview of a rollback has covered.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::settings::Rollout;
 use blixard_model::{Definition, VmId};
 
+use crate::model::command::{Deploy, VmDefinition};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{ClusterState, Deletion};
 
@@ -23,10 +24,32 @@ pub fn workloads_of<'a>(
     vms.into_iter().map(workload).collect()
 }
 
+pub(crate) fn specs_by_id(vms: &[VmDefinition]) -> BTreeMap<&VmId, &Definition> {
+    vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect()
+}
+
+impl Deploy {
+    pub(crate) fn vm_ids(&self) -> impl Iterator<Item = &VmId> {
+        self.vms.iter().map(|definition| &definition.vm)
+    }
+
+    pub(crate) fn workloads(&self) -> BTreeMap<&VmId, &VmId> {
+        workloads_of(self.vm_ids(), &self.rollout.settings)
+    }
+}
+
+/// The group and the index that a name of the form `GROUP-INDEX` would have as a replica.
+pub(crate) fn split_replica(id: &VmId) -> Option<(VmId, u32)> {
+    let (name, index) = id.name().as_str().rsplit_once('-')?;
+    Some((VmId::new(id.tenant().clone(), name.parse().ok()?).ok()?, index.parse().ok()?))
+}
+
 /// The group that has a replica with this name.
 fn group_in<'a>(settings: &'a Settings, id: &VmId) -> Option<&'a VmId> {
-    let (name, index) = id.name().as_str().rsplit_once('-').filter(|_| !settings.is_empty())?;
-    let (group, index) = (VmId::new(id.tenant().clone(), name.parse().ok()?).ok()?, index.parse().ok()?);
+    if settings.is_empty() {
+        return None;
+    }
+    let (group, index) = split_replica(id)?;
     let (group, found) = settings.get_key_value(&group)?;
     (index < found.replicas? && group.replica(index).ok()? == *id).then_some(group)
 }

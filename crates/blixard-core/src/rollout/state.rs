@@ -259,7 +259,7 @@ impl ClusterState {
     pub fn revert_point(&self, id: &VmId) -> Option<GenerationNumber> {
         let (_, deployment, step) = self.latest_step(id).filter(|(_, deployment, _)| deployment.is_open())?;
         let is_rolled = self.rollouts.settings.contains_key(self.workload_of(id));
-        step.before.filter(|_| is_rolled || deployment.on_failure == OnFailure::RevertAll)
+        if is_rolled || deployment.on_failure == OnFailure::RevertAll { step.before } else { None }
     }
 
     /// The generation that the VM has once its step has ended.

@@ -126,10 +126,9 @@ impl ClusterState {
                 self.secrets.staged.extend(staged);
             }
             ValueCommand::Discard { id } => {
-                self.secrets
-                    .staged
-                    .remove(id)
-                    .ok_or_else(|| SecretRejection::NotStaged { id: id.clone() })?;
+                if self.secrets.staged.remove(id).is_none() {
+                    return Err(SecretRejection::NotStaged { id: id.clone() }.into());
+                }
             }
             ValueCommand::Create { .. } if !self.has(Feature::GeneratedSecrets) => {
                 return Err(SecretRejection::Unsupported.into());
@@ -194,20 +193,7 @@ impl ClusterState {
             self.note(context, kind);
         }
     }
-}
 
-/// Checks the limits of `stored` after `new` has been added to it.
-fn check_room(
-    stored: &BTreeMap<SecretId, Secret>,
-    new: &BTreeMap<SecretId, Secret>,
-) -> Result<(), SecretRejection> {
-    let all = stored.iter().filter(|(id, _)| !new.contains_key(id)).chain(new);
-    let bytes: usize = all.clone().map(|(_, secret)| secret.ciphertext.len()).sum();
-    let is_full = all.count() > SECRETS_MAX || bytes > SECRETS_MAX_BYTES;
-    new.keys().next().filter(|_| is_full).map_or(Ok(()), |id| Err(SecretRejection::Full { id: id.clone() }))
-}
-
-impl ClusterState {
     /// Returns the current cluster key if the rotation may begin.
     fn admit_key_rotation(&self, context: ApplyContext) -> Result<Sha256Hash, Rejection> {
         self.check_key_rotation()?;
@@ -272,6 +258,20 @@ impl ClusterState {
             self.note(context, EventKind::ApiTokenRevoked { user });
         }
         Ok(context.changed())
+    }
+}
+
+/// Checks the limits of `stored` after `new` has been added to it.
+fn check_room(
+    stored: &BTreeMap<SecretId, Secret>,
+    new: &BTreeMap<SecretId, Secret>,
+) -> Result<(), SecretRejection> {
+    let all = stored.iter().filter(|(id, _)| !new.contains_key(id)).chain(new);
+    let bytes: usize = all.clone().map(|(_, secret)| secret.ciphertext.len()).sum();
+    let is_full = all.count() > SECRETS_MAX || bytes > SECRETS_MAX_BYTES;
+    match new.keys().next() {
+        Some(id) if is_full => Err(SecretRejection::Full { id: id.clone() }),
+        _ => Ok(()),
     }
 }
 

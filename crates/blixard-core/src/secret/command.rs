@@ -43,18 +43,11 @@ pub enum SecretCommand {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ValueCommand {
     /// Stores a value that no VM receives yet.
-    Stage {
-        id: SecretId,
-        ciphertext: String,
-        key: Sha256Hash,
-    },
+    Stage { id: SecretId, ciphertext: String, key: Sha256Hash },
     /// Rolls the staged values of one tenant's secrets out together.
-    Apply {
-        ids: BTreeSet<SecretId>,
-    },
-    Discard {
-        id: SecretId,
-    },
+    Apply { ids: BTreeSet<SecretId> },
+    /// Removes the staged value.
+    Discard { id: SecretId },
     /// Rolls the previous value out.
     Rollback {
         id: SecretId,
@@ -64,10 +57,5 @@ pub enum ValueCommand {
     },
     /// Stores a generated value, unless the secret exists. Needs state machine version 12. From 13, `AfterData` makes an existing
     /// secret irreplaceable.
-    Create {
-        id: SecretId,
-        ciphertext: String,
-        key: Sha256Hash,
-        generated: Generated,
-    },
+    Create { id: SecretId, ciphertext: String, key: Sha256Hash, generated: Generated },
 }

@@ -54,14 +54,10 @@ impl Format {
                 }
             }
         }
-        for tracker in
-            state.gitops.values().filter(|tracker| tracker.policy.credential_secret.as_ref() == Some(id))
-        {
+        let policies = state.gitops.values().map(|tracker| &tracker.policy);
+        for policy in policies.filter(|policy| policy.credential_secret.as_ref() == Some(id)) {
             formats.extend(
-                tracker
-                    .policy
-                    .remote()
-                    .map(|remote| if remote.is_ssh { Self::SshKey } else { Self::GitToken }),
+                policy.remote().map(|remote| if remote.is_ssh { Self::SshKey } else { Self::GitToken }),
             );
         }
         if state.receivers.values().any(|receiver| receiver.policy.secrets().any(|secret| secret == id)) {

@@ -51,11 +51,9 @@ impl ClusterState {
 
     /// Without its password, a repository's backups are lost.
     pub(crate) fn check_not_for_backups(&self, id: &SecretId) -> Result<(), DataRejection> {
-        let is_used = self
-            .data
-            .policy
-            .all()
-            .any(|(_, tenant, repository)| repository.secrets(&tenant).any(|used| used == *id));
+        let mut repositories = self.data.policy.all();
+        let is_used =
+            repositories.any(|(_, tenant, repository)| repository.secrets(&tenant).any(|used| used == *id));
         if is_used { Err(DataRejection::RepositorySecret { secret: id.clone() }) } else { Ok(()) }
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::{Definition, Incarnation, OperationId, Revision, SecretId, Sha256Hash, VmId};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterState, Event, EventKind, Feature, Generation, HealthHistory, Principal, Vm};
+use crate::model::{ClusterState, Event, EventKind, Feature, Generation, Principal, Vm};
 use crate::time::UnixMillis;
 
 /// Maximum number of secrets in a cluster.
@@ -146,7 +146,7 @@ impl Secrets {
     /// The value with which a generation of a VM starts.
     pub fn value_for(&self, id: &SecretId, vm: &VmId, generation: &Generation) -> Option<&Secret> {
         let waits = |change: &SecretChange| change.vms.contains(vm) && generation.secrets_at < change.since;
-        let previous = self.previous.get(id).filter(|_| self.changes.get(id).is_some_and(waits));
+        let previous = if self.changes.get(id).is_some_and(waits) { self.previous.get(id) } else { None };
         previous.or_else(|| self.values.get(id))
     }
 
@@ -159,17 +159,15 @@ impl ClusterState {
     /// The specs that a VM may be started with before its next deployment: those of its target and running
     /// generations, and that of a possible rollback.
     pub fn startable_specs<'a>(&'a self, vm: &'a Vm) -> impl Iterator<Item = &'a Definition> {
-        let is_proven =
-            vm.target_generation().is_some_and(|target| target.health_history == HealthHistory::EverHealthy);
-        let rollback = vm.last_healthy().filter(|_| !is_proven);
+        let rollback = if vm.target_was_healthy() { None } else { vm.last_healthy() };
         let numbers = [Some(vm.target), vm.run.generation(), rollback].into_iter().flatten();
-        numbers.filter_map(|number| self.specs.get(&vm.generations.get(&number)?.spec))
+        numbers.filter_map(|number| self.generation_spec(vm, number))
     }
 
     /// The VMs that need a secret, including stopped ones.
     pub fn secret_users(&self, id: &SecretId) -> Vec<VmId> {
         let uses = |(name, vm): &(&VmId, &Vm)| {
-            name.tenant() == id.tenant() && self.startable_specs(vm).any(|spec| lists(spec, id))
+            name.tenant() == id.tenant() && self.startable_specs(vm).any(|spec| lists_secret(spec, id))
         };
         self.vms.iter().filter(uses).map(|(name, _)| name.clone()).collect()
     }
@@ -179,7 +177,7 @@ impl ClusterState {
         let events = self.events_after(Revision(revision.0.saturating_sub(1))).ok();
         let is_change =
             |event: &Event| matches!(&event.kind, EventKind::SecretSet { secret, .. } if secret == id);
-        events.filter(|_| self.has(Feature::SecretEvents)).is_none_or(|mut events| events.any(is_change))
+        !self.has(Feature::SecretEvents) || events.is_none_or(|mut events| events.any(is_change))
     }
 
     /// The VMs that a change of a secret restarts. A task that has ended does not run again.
@@ -188,12 +186,16 @@ impl ClusterState {
             name.tenant() == id.tenant()
                 && vm.wanted()
                 && (vm.run.host().is_some() || !self.is_task(vm))
-                && self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm)).any(|spec| lists(spec, id))
+                && self
+                    .target_spec(vm)
+                    .into_iter()
+                    .chain(self.spec_that_runs(vm))
+                    .any(|spec| lists_secret(spec, id))
         };
         self.vms.iter().filter(restarts).map(|(name, _)| name.clone()).collect()
     }
 }
 
-fn lists(spec: &Definition, id: &SecretId) -> bool {
+pub(crate) fn lists_secret(spec: &Definition, id: &SecretId) -> bool {
     spec.secrets.iter().any(|name| name == id.name())
 }

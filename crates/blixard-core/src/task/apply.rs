@@ -112,8 +112,9 @@ impl ClusterState {
         let is_next = |until: UnixMillis| due > until || until.is_future(present) && due <= now;
         let vm = self.vms.get(id).filter(|vm| vm.target == generation);
         let is_due = vm.and_then(|vm| self.active_schedule(vm)).is_some_and(|(_, until)| is_next(until));
-        let Some(vm) = self.vms.get_mut(id).filter(|_| is_due) else {
-            return Err(TaskRejection::NotDue { vm: id.clone() });
+        let vm = match self.vms.get_mut(id) {
+            Some(vm) if is_due => vm,
+            _ => return Err(TaskRejection::NotDue { vm: id.clone() }),
         };
         vm.task.scheduled_until = Some(due);
         vm.task.skipped += u64::from(is_skipped);
@@ -172,7 +173,7 @@ impl ClusterState {
     }
 
     fn timeout_of(&self, id: &VmId) -> Option<u64> {
-        self.target_spec(self.vms.get(id)?)?.timeout_ms
+        self.target_spec_of(id)?.timeout_ms
     }
 
     fn deadline_from(&self, id: &VmId, start: UnixMillis) -> Option<UnixMillis> {
@@ -243,7 +244,7 @@ impl ClusterState {
     }
 
     pub(crate) fn schedule_of(&self, id: &VmId) -> Option<Schedule> {
-        self.target_spec(self.vms.get(id)?)?.schedule.clone()
+        self.target_spec_of(id)?.schedule.clone()
     }
 }
 

@@ -133,7 +133,7 @@ impl TaskState {
 impl Vm {
     /// When the run in progress times out. `None` if it has no timeout, or is already being stopped.
     pub fn run_deadline(&self) -> Option<UnixMillis> {
-        self.task.current()?.deadline.filter(|_| self.wanted())
+        if self.wanted() { self.task.current()?.deadline } else { None }
     }
 }
 
@@ -143,7 +143,7 @@ impl ClusterState {
     pub fn active_schedule(&self, vm: &Vm) -> Option<(&Schedule, UnixMillis)> {
         let until = vm.task.scheduled_until?;
         let is_active = vm.desired == Desired::Running && vm.deletion == Deletion::Keep && !vm.rollout.held;
-        Some((self.target_spec(vm)?.schedule.as_ref().filter(|_| is_active)?, until))
+        is_active.then_some((self.target_spec(vm)?.schedule.as_ref()?, until))
     }
 
     /// The task's `timeoutMs`, if a clock that was ahead has dated the deadline of its run.

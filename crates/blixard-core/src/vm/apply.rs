@@ -14,8 +14,8 @@ use crate::fencing::apply::{in_partition, set_partition_rule};
 use crate::model::command::Outcome;
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
-    ClusterState, Deletion, Desired, Eligibility, EventKind, Feature, Files, Phase, Restart, Rollback, Run,
-    Surge, Unplaced, Vm,
+    ClusterState, Deletion, Desired, EventKind, Feature, Files, Phase, Restart, Rollback, Run, Surge,
+    Unplaced, Vm,
 };
 use crate::task::apply::{count_attempt, resume_schedule};
 
@@ -56,12 +56,7 @@ impl ClusterState {
     ) -> Result<Outcome, Rejection> {
         let vm = self.existing_vm(id)?;
         if let Some(open) = self.held_by(id) {
-            return Err(DataRejection::Busy {
-                vm: id.clone(),
-                operation: open.id,
-                kind: open.noun().to_owned(),
-            }
-            .into());
+            return Err(DataRejection::busy(id, open).into());
         }
         if self.blocker(id).is_some() {
             return Err(DataRejection::Blocked { vm: id.clone() }.into());
@@ -135,7 +130,7 @@ impl ClusterState {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
         }
         vm.desired_state_requests += 1;
-        let again = desired == Desired::Running && reset_for_retry(vm);
+        let is_retry = desired == Desired::Running && reset_for_retry(vm);
         if desired == Desired::Stopped {
             (vm.moves_from, vm.preempted_by) = (None, None);
             if vm.restart == Restart::Requested {
@@ -144,7 +139,7 @@ impl ClusterState {
         } else {
             vm.kill_epoch = None;
         }
-        if vm.desired == desired && !again {
+        if vm.desired == desired && !is_retry {
             return Ok(Outcome::Unchanged);
         }
         if std::mem::replace(&mut vm.desired, desired) == Desired::Stopped {
@@ -207,10 +202,7 @@ impl ClusterState {
     ) -> Result<Outcome, Rejection> {
         let (vm, node) = self.placement_at(id, epoch)?;
         let balanced = self.is_rebalanced(id, epoch);
-        let drained = self
-            .nodes
-            .get(&node)
-            .is_some_and(|host| matches!(host.eligibility, Eligibility::Draining { .. }));
+        let drained = self.is_being_drained(node);
         if !vm.wanted() {
             return Err(Rejection::NotWanted { vm: id.clone() });
         }
@@ -220,21 +212,17 @@ impl ClusterState {
         if !drained && !balanced {
             return Err(Rejection::NotLeaving { vm: id.clone(), node });
         }
-        if !self.is_drain_overdue(node, context) {
-            if self.rollouts.surges.contains_key(id) {
-                return Ok(Outcome::Unchanged);
-            }
-            if self.moves_by_surge(id, vm) {
-                self.begin_surge(id, vm.target, Surge::Move { from: node }, context);
-                self.mark_move_started(id);
-                self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
-                self.begin_relocation(id, node, context);
-                return Ok(context.changed());
-            }
+        let may_surge = !self.is_drain_overdue(node, context);
+        if may_surge && self.rollouts.surges.contains_key(id) {
+            return Ok(Outcome::Unchanged);
         }
-        self.admit_move(id, node, context)?;
-        let vm = self.known_vm(id)?;
-        (vm.restart, vm.moves_from, vm.balances) = (vm.restart.requested(), Some(node), !drained);
+        if may_surge && self.moves_by_surge(id, vm) {
+            self.begin_surge(id, vm.target, Surge::Move { from: node }, context);
+        } else {
+            self.admit_move(id, node, context)?;
+            let vm = self.known_vm(id)?;
+            (vm.restart, vm.moves_from, vm.balances) = (vm.restart.requested(), Some(node), !drained);
+        }
         self.mark_move_started(id);
         self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
         self.begin_relocation(id, node, context);
@@ -293,24 +281,7 @@ impl ClusterState {
         self.drop_unused_specs();
         self.note(context, EventKind::Deleted { vm: id.clone() });
     }
-}
 
-/// Resets a failed or held VM, or a finished or idle task, so that it runs again immediately. Returns whether it did.
-pub(crate) fn reset_for_retry(vm: &mut Vm) -> bool {
-    let over = Run::Unplaced { why: Unplaced::Stopped };
-    let again = match &vm.run {
-        Run::Unplaced { why } => matches!(why, Unplaced::Failed { .. } | Unplaced::Succeeded { .. }),
-        Run::Placed { .. } => false,
-    };
-    if again {
-        vm.reset_failures();
-        vm.run = over;
-    }
-    let was_held = std::mem::take(&mut vm.rollout.held);
-    std::mem::take(&mut vm.task.idle) || was_held || again
-}
-
-impl ClusterState {
     pub(crate) fn forget_generations(&mut self, keep: u64, context: ApplyContext) -> Outcome {
         let old = forgettable(self, usize::try_from(keep).unwrap_or(usize::MAX));
         if old.is_empty() {
@@ -324,9 +295,7 @@ impl ClusterState {
         self.drop_unused_specs();
         context.changed()
     }
-}
 
-impl ClusterState {
     /// Rolls a VM back, if possible, after its target generation has failed for `reason`. Returns `without` if there is
     /// no rollback.
     pub(crate) fn roll_back(
@@ -350,6 +319,18 @@ impl ClusterState {
         self.note(context, EventKind::Rollback { vm, from, to, reason });
         context.changed()
     }
+}
+
+/// Resets a failed or held VM, or a finished or idle task, so that it runs again immediately. Returns whether it did.
+pub(crate) fn reset_for_retry(vm: &mut Vm) -> bool {
+    let has_ended =
+        matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { .. } | Unplaced::Succeeded { .. } });
+    if has_ended {
+        vm.reset_failures();
+        vm.run = Run::Unplaced { why: Unplaced::Stopped };
+    }
+    let was_held = std::mem::take(&mut vm.rollout.held);
+    std::mem::take(&mut vm.task.idle) || was_held || has_ended
 }
 
 #[cfg(test)]

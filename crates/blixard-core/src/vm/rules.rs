@@ -1,4 +1,4 @@
-//! Why a VM must not run although it is wanted: its data is in doubt, is being renamed, or belongs to another VM.
+//! Why a VM must not run although it is wanted: its data awaits a decision, is being renamed, or belongs to another VM.
 
 pub(crate) mod claims;
 pub(crate) mod in_place;
@@ -52,10 +52,6 @@ impl ClusterState {
     pub(crate) fn rivals_of(&self, id: &VmId) -> impl Iterator<Item = &(VolumeName, Volume)> {
         let abandoned = self.abandoned.get(id).into_iter().flatten();
         abandoned.filter(|(_, image)| image.disposition == VolumeDisposition::Rival)
-    }
-
-    pub(crate) fn is_placed(&self, id: &VmId) -> bool {
-        self.vms.get(id).is_some_and(|vm| vm.run.host().is_some())
     }
 
     fn handover_blocker<'a>(&'a self, id: &'a VmId) -> Option<Blocker<'a>> {

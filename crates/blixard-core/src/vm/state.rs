@@ -16,6 +16,7 @@ pub(crate) mod device;
 pub(crate) mod diagnosis;
 pub mod exit;
 pub(crate) mod index;
+mod lookup;
 pub(crate) mod movement;
 pub mod pending;
 pub(crate) mod settings;
@@ -166,7 +167,7 @@ impl Vm {
 
     /// The VM's newest deployed generation, if that was added after `base_revision`.
     pub fn newer_than(&self, base_revision: Revision) -> Option<(GenerationNumber, &Generation)> {
-        let (&number, newest) = self.generations.iter().rfind(|(_, one)| !one.is_secret_change())?;
+        let (&number, newest) = self.generations.iter().rfind(|(_, added)| !added.is_secret_change())?;
         (newest.revision > base_revision).then_some((number, newest))
     }
 
@@ -194,11 +195,7 @@ impl Vm {
 
     /// The VM's newest generation that was healthy, which a rollback returns to.
     pub(crate) fn last_healthy(&self) -> Option<GenerationNumber> {
-        self.generations
-            .iter()
-            .rev()
-            .find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)
-            .map(|(&number, _)| number)
+        self.generations.iter().rfind(|(_, generation)| generation.was_healthy()).map(|(&number, _)| number)
     }
 
     /// Whether the VM should keep running on its current host.
@@ -217,8 +214,8 @@ impl Vm {
 
     /// The host that must delete the VM's files before the VM is removed from the state.
     pub fn discards(&self) -> Option<NodeId> {
-        let over = self.deletion == Deletion::Requested && self.run.host().is_none();
-        self.last_host.filter(|_| over && self.files == Files::Discard)
+        let has_ended = self.deletion == Deletion::Requested && self.run.host().is_none();
+        if has_ended && self.files == Files::Discard { self.last_host } else { None }
     }
 
     /// Whether the VM should be running on some host.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_model::{CertificateSerial, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
 use proptest::prelude::*;
 
+use super::{deploy_of, no_answer};
 use crate::fixture::{
     Cluster, daemon, definition, delete, deploy, desired, discard, facts, failed, place, report_of, restart,
     running, session, spec, starting, vm,
@@ -26,22 +27,14 @@ const MEMORY_MIB: u64 = 1000;
 enum Op {
     /// Forgets a leaving node that has no VMs.
     ForgetLeaving,
+    /// A command whose arguments do not depend on the state.
     Raw(Box<Command>),
     /// Places a VM at its next epoch.
-    PlaceNext {
-        vm: usize,
-        node: u64,
-    },
+    PlaceNext { vm: usize, node: u64 },
     /// The current daemon reports on the VM's current epoch.
-    ReportCurrent {
-        vm: usize,
-        report: VmReport,
-    },
+    ReportCurrent { vm: usize, report: VmReport },
     /// The current daemon reports the health of the target generation.
-    Judge {
-        vm: usize,
-        health: HealthStatus,
-    },
+    Judge { vm: usize, health: HealthStatus },
     /// The previous command, with a new request ID.
     Repeat,
     /// The previous command, with the same request ID.
@@ -60,18 +53,14 @@ fn reports() -> impl Strategy<Value = VmReport> {
     ]
 }
 
-fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "no answer".into() }
-}
-
 fn deployments() -> impl Strategy<Value = Command> {
-    let one = (0..VMS.len(), 0..3_usize, 1..11_u64);
+    let entry = (0..VMS.len(), 0..3_usize, 1..11_u64);
     let runners = ["a", "b", "c"];
-    (prop::collection::vec(one, 0..3), any::<bool>(), 0..5_u8).prop_map(move |(vms, take_over, source)| {
+    (prop::collection::vec(entry, 0..3), any::<bool>(), 0..5_u8).prop_map(move |(vms, take_over, source)| {
         let vms = vms
             .into_iter()
             .map(|(vm, runner, memory)| definition(VMS[vm], runners[runner], spec(memory * 100)));
-        let Command::Deploy(mut command) = deploy(vms.collect()) else { unreachable!() };
+        let mut command = deploy_of(vms.collect());
         if source == 0 {
             command.source = "git+https://example.org/others".parse().unwrap();
         }
@@ -117,7 +106,7 @@ fn ops() -> impl Strategy<Value = Op> {
         8 => deployments(),
         2 => (name(), 1..4_u64, 0..5_u64).prop_map(|(vm, node, epoch)| place(vm, node, epoch)),
         4 => (1..4_u64, 1..3_u64, 1..4_u64, name(), 0..5_u64, reports()).prop_map(
-            |(node, of, start, vm, epoch, said)| report_of(node, daemon(of, start), vm, epoch, said)
+            |(node, sender, start, vm, epoch, report)| report_of(node, daemon(sender, start), vm, epoch, report)
         ),
         2 => (1..4_u64, 1..4_u64).prop_map(|(node, start)| session(node, start, facts(MEMORY_MIB))),
         4 => (name(), wanted).prop_map(|(vm, wanted)| desired(vm, wanted)),
@@ -133,8 +122,8 @@ fn ops() -> impl Strategy<Value = Op> {
         8 => raw.prop_map(|command| Op::Raw(Box::new(command))),
         4 => (0..VMS.len(), 1..3_u64).prop_map(|(vm, node)| Op::PlaceNext { vm, node }),
         4 => (0..VMS.len(), reports()).prop_map(|(vm, report)| Op::ReportCurrent { vm, report }),
-        2 => (0..VMS.len(), any::<bool>()).prop_map(|(vm, well)| {
-            Op::Judge { vm, health: if well { HealthStatus::Healthy } else { unhealthy() } }
+        2 => (0..VMS.len(), any::<bool>()).prop_map(|(vm, is_healthy)| {
+            Op::Judge { vm, health: if is_healthy { HealthStatus::Healthy } else { no_answer() } }
         }),
         1 => Just(Op::ForgetLeaving),
         1 => Just(Op::Repeat),
@@ -285,21 +274,21 @@ impl Oracle {
 
     fn deployed(&mut self, take_over: TakeOver, outcome: &Outcome, after: &ClusterState) {
         let Outcome::Deployed { vms, .. } = outcome else { panic!("{outcome:?}") };
-        for one in vms {
-            let seen = self.generations.entry(one.vm.clone()).or_default();
-            let is_only_taken_over = take_over == TakeOver::Allow && seen.contains(&one.generation);
-            if one.change == VmChange::Unchanged || is_only_taken_over {
-                let rollback = after.vms[&one.vm].rollback.as_ref();
-                let newest = rollback.map_or(one.generation, |rollback| rollback.from);
+        for deployed in vms {
+            let seen = self.generations.entry(deployed.vm.clone()).or_default();
+            let is_only_taken_over = take_over == TakeOver::Allow && seen.contains(&deployed.generation);
+            if deployed.change == VmChange::Unchanged || is_only_taken_over {
+                let rollback = after.vms[&deployed.vm].rollback.as_ref();
+                let newest = rollback.map_or(deployed.generation, |rollback| rollback.from);
                 assert_eq!(
                     seen.last(),
                     Some(&newest),
                     "the target is the newest generation, unless it was rolled back"
                 );
-                assert!(seen.contains(&one.generation));
+                assert!(seen.contains(&deployed.generation));
             } else {
-                assert!(seen.last().is_none_or(|last| *last < one.generation));
-                seen.insert(one.generation);
+                assert!(seen.last().is_none_or(|last| *last < deployed.generation));
+                seen.insert(deployed.generation);
             }
         }
     }
@@ -311,19 +300,19 @@ impl Oracle {
     }
 
     fn check(&self, state: &ClusterState) {
-        let placed = |(vm, of): (&VmId, &crate::model::Vm)| match of.run {
+        let placed = |(vm, record): (&VmId, &crate::model::Vm)| match record.run {
             Run::Placed { node, epoch, .. } => Some((vm.clone(), (node, epoch))),
             Run::Unplaced { .. } => None,
         };
         let open: BTreeMap<_, _> = state.vms.iter().filter_map(placed).collect();
         assert_eq!(open, self.open, "only a report ends a placement");
         let mut used = BTreeSet::new();
-        for (vm, of) in &state.vms {
-            assert!((1..=GENERATIONS_KEPT).contains(&of.generations.len()));
-            assert!(of.generations.contains_key(&of.target));
+        for (vm, record) in &state.vms {
+            assert!((1..=GENERATIONS_KEPT).contains(&record.generations.len()));
+            assert!(record.generations.contains_key(&record.target));
             let seen = &self.generations[vm];
-            assert!(of.generations.keys().all(|number| seen.contains(number)));
-            used.extend(of.generations.values().map(|generation| generation.spec));
+            assert!(record.generations.keys().all(|number| seen.contains(number)));
+            used.extend(record.generations.values().map(|generation| generation.spec));
         }
         assert_eq!(state.specs.keys().copied().collect::<BTreeSet<_>>(), used);
         self.check_members(state);
@@ -344,9 +333,9 @@ fn check_capacity(before: &ClusterState, command: &Command, after: &ClusterState
     // A report about a generation that may start must respect the limit, even if it causes a rollback.
     let unasked = match command {
         Command::Report { vm, report: VmReport::Running { generation, .. }, .. } => {
-            before.vms.get(vm).is_some_and(|of| {
-                let wanted = *generation == of.target && of.restart != Restart::Leaves;
-                !wanted && of.run.generation() != Some(*generation)
+            before.vms.get(vm).is_some_and(|record| {
+                let wanted = *generation == record.target && record.restart != Restart::Leaves;
+                !wanted && record.run.generation() != Some(*generation)
             })
         }
         _ => false,
@@ -414,13 +403,13 @@ fn run(ops: &[Op]) {
         let outcome = cluster.apply(command.clone());
         assert_eq!(outcome, twin.apply(command.clone()));
         match &outcome {
-            Ok(said) => {
+            Ok(accepted) => {
                 let same =
                     unchanged_but_for_the_log(&without_counters(&state), &without_counters(&cluster.state));
                 // A deployment may leave every VM unchanged.
-                let deployed = matches!(said, Outcome::Deployed { .. });
-                assert!(deployed || same == (*said == Outcome::Unchanged), "{command:?}");
-                oracle.accepted(&command, said, &cluster.state);
+                let deployed = matches!(accepted, Outcome::Deployed { .. });
+                assert!(deployed || same == (*accepted == Outcome::Unchanged), "{command:?}");
+                oracle.accepted(&command, accepted, &cluster.state);
             }
             Err(refused) => {
                 assert!(unchanged_but_for_the_log(&state, &cluster.state), "{refused}");
@@ -465,7 +454,7 @@ fn generated_sequences_cover_interesting_cases() {
         let mut cluster = hosts();
         for op in &ops {
             let Some(command) = command(op, &cluster.state, None) else { continue };
-            let what = match (&command, cluster.apply(command.clone())) {
+            let case = match (&command, cluster.apply(command.clone())) {
                 (Command::Membership(command), Ok(_)) => match command {
                     MembershipCommand::AdmitNode(_) => "joined",
                     MembershipCommand::ForgetNode { .. } => "went",
@@ -481,7 +470,7 @@ fn generated_sequences_cover_interesting_cases() {
                 (Command::Report { .. }, Ok(_)) if has_rolled_back(&cluster.state) => "returned",
                 _ => "other",
             };
-            *reached.entry(what).or_default() += 1;
+            *reached.entry(case).or_default() += 1;
         }
     }
     assert_eq!(reached.len(), 11, "{reached:?}");

@@ -1,7 +1,5 @@
 //! Stores the settings for backups, and the result of the latest one.
 
-use std::collections::BTreeMap;
-
 use blixard_model::VmId;
 use blixard_model::settings::Protection;
 
@@ -12,7 +10,7 @@ use crate::data::state::{
 };
 use crate::model::command::Deploy;
 use crate::model::{ClusterState, DataChange, EventKind, Feature};
-use crate::rollout::rules::workloads_of;
+use crate::rollout::rules::specs_by_id;
 use crate::time::UnixMillis;
 
 /// For how many backups of a VM the last healthy boot is remembered.
@@ -25,11 +23,8 @@ impl ClusterState {
         if deploy.rollout.protection.is_empty() && self.data.protected.is_empty() {
             return;
         }
-        let specs: BTreeMap<_, _> =
-            deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
-        for ((id, workload), spec) in
-            workloads_of(specs.keys().copied(), &deploy.rollout.settings).into_iter().zip(specs.values())
-        {
+        let specs = specs_by_id(&deploy.vms);
+        for ((id, workload), spec) in deploy.workloads().into_iter().zip(specs.values()) {
             let mut settings = deploy.rollout.protection.get(workload).cloned().unwrap_or_default();
             if self.has(Feature::SettingsHistory) {
                 settings = self.safe_protection(id, settings, spec);
@@ -51,7 +46,7 @@ impl ClusterState {
         } else {
             self.data.protected.insert(id.clone(), Protected { settings, backups });
         }
-        self.note(context, EventKind::Data { vm: id.clone(), change: DataChange::ProtectionSet });
+        self.note_data(id, DataChange::ProtectionSet, context);
     }
 
     pub(crate) fn set_backup_policy(&mut self, policy: BackupPolicy, context: ApplyContext) {
@@ -63,14 +58,14 @@ impl ClusterState {
             self.data.cluster_backup.since = context.at;
         }
         // A repository at another address has none of the earlier backups.
-        for (id, protected) in
-            self.data.protected.iter_mut().filter(|_| self.machine_version.has(Feature::DataIdentity))
-        {
-            let url = |policy: &BackupPolicy| {
-                Some(policy.repository(id.tenant(), &protected.settings.backup.as_ref()?.to)?.url.clone())
-            };
-            if url(&policy) != url(&self.data.policy) {
-                protected.backups = BackupStatus { since: context.at, ..BackupStatus::default() };
+        if self.has(Feature::DataIdentity) {
+            for (id, protected) in &mut self.data.protected {
+                let Some(backup) = &protected.settings.backup else { continue };
+                let url =
+                    |policy: &BackupPolicy| Some(policy.repository(id.tenant(), &backup.to)?.url.clone());
+                if url(&policy) != url(&self.data.policy) {
+                    protected.backups = BackupStatus { since: context.at, ..BackupStatus::default() };
+                }
             }
         }
         self.data.upkeep.retain(|key, _| {
@@ -121,9 +116,7 @@ impl ClusterState {
     /// Whether the operation is a backup to the repository that its VM names.
     pub(super) fn is_tracked_backup(&self, operation: &Operation) -> bool {
         let OperationKind::Backup { repository, .. } = &operation.kind else { return false };
-        let settings =
-            self.data.protected.get(&operation.vm).and_then(|protected| protected.settings.backup.as_ref());
-        settings.is_some_and(|backup| backup.to == *repository)
+        self.data.backup_setting(&operation.vm).is_some_and(|backup| backup.to == *repository)
     }
 
     /// Records the time of a backup's data or its failure, for a VM or else for the cluster.
@@ -145,12 +138,7 @@ impl ClusterState {
             (None, failure) => {
                 self.note(context, EventKind::ClusterBackedUp { has_failed: failure.is_some() });
             }
-            (Some(vm), Some(reason)) => {
-                self.note(
-                    context,
-                    EventKind::Data { vm: vm.clone(), change: DataChange::BackupFailed { reason } },
-                );
-            }
+            (Some(vm), Some(reason)) => self.note_data(vm, DataChange::BackupFailed { reason }, context),
             (Some(_), None) => {}
         }
     }

@@ -9,7 +9,6 @@ use crate::data::state::{DataId, Hold, Images, declares};
 use crate::model::command::{DataChoice, Deploy, VmDefinition};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
 use crate::model::{ClusterState, DataChange, Feature, Volume, VolumeDisposition};
-use crate::rollout::rules::workloads_of;
 
 impl ClusterState {
     /// Runs once, when version 11 becomes active.
@@ -36,8 +35,7 @@ impl ClusterState {
     /// Stores what a deployment says about the data of its VMs.
     pub(crate) fn set_data_settings(&mut self, deploy: &Deploy, context: ApplyContext) {
         let data = &deploy.rollout.data;
-        let workloads =
-            workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
+        let workloads = deploy.workloads();
         for VmDefinition { vm: id, spec, .. } in &deploy.vms {
             match workloads.get(id).and_then(|workload| data.settings.get(*workload)) {
                 Some(settings) => {
@@ -64,28 +62,20 @@ impl ClusterState {
         }
     }
 
-    /// Stops the VMs whose data is in doubt, and drops the records whose data is gone.
-    pub(crate) fn settle_doubts(&mut self, context: ApplyContext) {
-        self.data.displaced.retain(|old, _| {
-            self.volumes.get(&old.vm).is_some_and(|volumes| volumes.contains_key(&old.name))
-        });
-        self.data.found.retain(|(id, instance)| {
-            self.volumes
-                .get(id)
-                .is_some_and(|volumes| volumes.values().any(|volume| volume.instance == *instance))
-        });
+    /// Stops the VMs whose data awaits a decision, and drops the records whose data is gone.
+    pub(crate) fn settle_holds(&mut self, context: ApplyContext) {
+        let volumes_of = |id: &VmId| self.volumes.get(id).into_iter().flatten();
+        self.data.displaced.retain(|old, _| volumes_of(&old.vm).any(|(name, _)| *name == old.name));
+        self.data
+            .found
+            .retain(|(id, instance)| volumes_of(id).any(|(_, volume)| volume.instance == *instance));
         self.data.holds.retain(|id, hold| match hold {
             Hold::ForeignBackup(_) => self.vms.contains_key(id),
             Hold::InterruptedRestore | Hold::UnfinishedUpdate(_) | Hold::FoundAs(_) => {
                 self.volumes.contains_key(id)
             }
         });
-        let held = self
-            .data
-            .holds
-            .keys()
-            .chain(self.abandoned.keys())
-            .filter(|id| self.blocker_needing_choice(id).is_some());
+        let held = self.data.holds.keys().chain(self.abandoned.keys()).filter(|id| self.is_in_doubt(id));
         for id in held.cloned().collect::<Vec<_>>() {
             self.stop_for_operation(&id, context);
         }
@@ -112,7 +102,7 @@ impl ClusterState {
             }
             self.adopt_rivals(id, node, context);
         }
-        self.end_doubt(id);
+        self.clear_hold(id);
         if let Some(vm) = self.vms.get_mut(id) {
             vm.reset_failures();
         }
@@ -124,7 +114,7 @@ impl ClusterState {
     fn adopt_rivals(&mut self, id: &VmId, node: NodeId, context: ApplyContext) {
         let rivals: BTreeMap<_, _> =
             self.rivals_of(id).filter(|(_, image)| image.node == node).cloned().collect();
-        self.drop_abandoned(|of, name, image| of == id && rivals.get(name) == Some(image));
+        self.drop_abandoned(|owner, name, image| owner == id && rivals.get(name) == Some(image));
         let replaced = self
             .volumes_of(id)
             .filter(|(name, volume)| volume.stored_on() != Some(node) || rivals.contains_key(*name));
@@ -137,7 +127,7 @@ impl ClusterState {
     }
 
     /// Records that an operator has decided. The images that were not chosen stay as abandoned ones.
-    pub(super) fn end_doubt(&mut self, id: &VmId) {
+    pub(super) fn clear_hold(&mut self, id: &VmId) {
         self.data.holds.remove(id);
         for (_, image) in self.abandoned.get_mut(id).into_iter().flatten() {
             if image.disposition == VolumeDisposition::Rival {
@@ -149,7 +139,7 @@ impl ClusterState {
     /// An imported disk is other data, whose backups must not expire the last one of the data that it replaces.
     pub(super) fn record_import(&mut self, node: NodeId, volume: &VolumeId, context: ApplyContext) {
         let identity = self.new_identity(&volume.vm);
-        let record = self.volumes.get_mut(&volume.vm).and_then(|volumes| volumes.get_mut(&volume.name));
+        let record = self.volume_record_mut(&volume.vm, &volume.name);
         if let Some(record) = record.filter(|record| record.stored_on() == Some(node)) {
             record.before_import = record.before_import.or(record.identity);
             record.identity = identity;

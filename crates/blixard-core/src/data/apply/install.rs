@@ -1,11 +1,17 @@
 //! The commit of a restore: the copies become the VM's volumes, and the replaced images a snapshot.
+//!
+//! A user can end a committed restore that its host cannot finish. Its VM then starts only on the whole earlier data, or on
+//! an operator's choice.
 
 use blixard_model::{Epoch, NodeId, VmId, VolumeName};
 
 use super::ApplyContext;
-use crate::data::state::{Hold, Operation, OperationKind, OperationPhase, OperationResult, SnapshotReason};
+use crate::data::state::{
+    CopySource, Hold, Operation, OperationKind, OperationPhase, OperationResult, Snapshot, SnapshotReason,
+};
+use crate::model::command::Outcome;
 use crate::model::rejection::Rejection;
-use crate::model::{ClusterState, Creation, Feature, Run, Unplaced, Volume, VolumeDisposition};
+use crate::model::{ClusterState, Creation, Feature, Run, Unplaced, Volume};
 
 impl ClusterState {
     /// Fails before anything is copied if the VM cannot return to the restore's generation.
@@ -47,11 +53,8 @@ impl ClusterState {
     }
 
     fn try_commit_restore(&mut self, id: &VmId, context: ApplyContext) -> Result<(), Rejection> {
-        let Some((mut operation, node)) =
-            self.data.operations.get(id).and_then(|open| Some((open.clone(), open.node?)))
-        else {
-            return Ok(());
-        };
+        let Some(mut operation) = self.data.operations.get(id).cloned() else { return Ok(()) };
+        let Some(node) = operation.node else { return Ok(()) };
         operation.volumes = self.restored_images(id, node, &operation.volumes)?;
         self.check_complete(&operation, node)?;
         let replaced = self.replaced_images(&operation);
@@ -66,19 +69,16 @@ impl ClusterState {
         };
         let name = self.free_snapshot_name(id, prefix)?;
         let vm = self.vms.get(id);
-        let failed = vm
-            .and_then(|vm| vm.rollback.as_ref())
-            .filter(|_| operation.is_trial)
-            .map(|rollback| rollback.from);
+        let rollback = if operation.is_trial { vm.and_then(|vm| vm.rollback.as_ref()) } else { None };
         let tried = self.data.trials.get(id).and_then(|trial| trial.tried);
-        let writer = tried.or(failed).or(vm.map(|vm| vm.target));
+        let writer = tried.or(rollback.map(|rollback| rollback.from)).or(vm.map(|vm| vm.target));
         self.return_to_generation(&operation, context)?;
         if !operation.is_trial {
-            let was_in_doubt = self.is_in_doubt(id);
+            let needed_choice = self.is_in_doubt(id);
             self.restart_trial(id);
-            self.end_doubt(id);
+            self.clear_hold(id);
             // The end of the restore removes this hold. A return to the earlier data does not.
-            if was_in_doubt && self.has(Feature::RestoreChecks) {
+            if needed_choice && self.has(Feature::RestoreChecks) {
                 self.data.holds.insert(id.clone(), Hold::InterruptedRestore);
             }
         }
@@ -90,11 +90,7 @@ impl ClusterState {
         if let (OperationKind::Restore { kept, .. }, false) = (&mut operation.kind, replaced.is_empty()) {
             *kept = Some(name.clone());
             let snapshot = super::snapshot::snapshot_of(&operation, node, replaced, reason, context);
-            self.add_snapshot(
-                id,
-                name,
-                crate::data::state::Snapshot { generation: writer, identities, ..snapshot },
-            );
+            self.add_snapshot(id, name, Snapshot { generation: writer, identities, ..snapshot });
         }
         self.data.operations.insert(id.clone(), operation);
         self.enter_phase(id, OperationPhase::Installing, context);
@@ -104,24 +100,19 @@ impl ClusterState {
     /// Records that the images are the volumes of a VM without a placement, and sets their instances.
     pub(super) fn record_volumes(&mut self, id: &VmId, node: NodeId, operation: &mut Operation) {
         let images = &mut operation.volumes;
-        let is_new = |name: &VolumeName| self.volumes_of(id).all(|(known, _)| known != name);
+        let is_new = |name: &VolumeName| self.volume_record(id, name).is_none();
         let fresh = if images.keys().any(is_new) { self.take_epoch(id) } else { Epoch(0) };
         for (name, image) in images {
-            let known = self.volumes.get(id).and_then(|records| records.get(name));
+            let known = self.volume_record(id, name);
             image.instance = known.map_or(fresh, |record| record.instance);
             let record = Volume {
-                node,
-                instance: image.instance,
-                size_mib: image.size_mib,
-                image: image.image.clone(),
-                made: Creation::Created,
-                disposition: VolumeDisposition::Keep,
                 rbd: known.map_or_else(|| self.new_rbd_name(id, name, fresh), |record| record.rbd.clone()),
                 identity: operation.identities.get(name).copied().or_else(|| self.new_identity(id)),
-                before_import: None,
+
                 measured_mib: known.and_then(|record| record.measured_mib),
                 measured_files: known.and_then(|record| record.measured_files),
                 last_use: known.and_then(|record| record.last_use.clone()),
+                ..Volume::new(node, image.clone(), Creation::Created)
             };
             self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         }
@@ -161,6 +152,44 @@ impl ClusterState {
             if clears_status && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { .. } }) {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
+        }
+    }
+
+    /// Returns the outcome of the operation that brings the earlier data back, if there can be one.
+    pub(super) fn end_stuck_restore(&mut self, id: &VmId, context: ApplyContext) -> Option<Outcome> {
+        let stuck = self.data.operations.get(id)?;
+        let undo = self.plan_undo(id);
+        // The commit has also returned the VM to another generation, which must not start on the newer data.
+        let keeps_generation = matches!(stuck.kind, OperationKind::Restore { generation: None, .. });
+        let is_whole =
+            keeps_generation && undo.as_ref().is_some_and(|undo| undo.volumes.len() == stuck.volumes.len());
+        let reason = match &undo {
+            Some(undo) => format!("a user cancelled it; operation {} returns to the earlier data", undo.id),
+            None => "a user cancelled it after it had begun to replace data".to_owned(),
+        };
+        if !is_whole {
+            self.hold(id, Hold::InterruptedRestore, context);
+        }
+        self.end_operation(id, OperationResult::Cancelled(reason), context);
+        let undo = undo?;
+        for (name, identity) in &undo.identities {
+            if let Some(record) = self.volume_record_mut(id, name) {
+                record.identity = Some(*identity);
+            }
+        }
+        Some(self.begin_operation(undo, context))
+    }
+
+    /// `lost` has the volumes whose data was gone before the restore.
+    pub(super) fn finish_undo(&mut self, id: &VmId, lost: &[VolumeName], context: ApplyContext) {
+        if !lost.is_empty() {
+            self.hold(id, Hold::InterruptedRestore, context);
+        }
+        let source = self.data.operations.get(id).map(|undo| undo.source.clone());
+        self.end_operation(id, OperationResult::Succeeded, context);
+        // Its images are the volumes again.
+        if let Some(CopySource::Snapshot { name }) = source {
+            self.discard_snapshots(id, |known, _| *known == name, context);
         }
     }
 }

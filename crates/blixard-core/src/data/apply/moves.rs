@@ -4,7 +4,7 @@ use blixard_model::{Epoch, GenerationNumber, NodeId, Sha256Hash, VmId, VolumeNam
 
 use super::{ApplyContext, cut};
 use crate::data::state::{
-    CopySource, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
+    CopySource, Image, Move, MoveMethod, Operation, OperationKind, OperationPhase, OperationResult,
 };
 use crate::model::command::Outcome;
 use crate::model::{
@@ -186,7 +186,8 @@ impl ClusterState {
         let is_live = moved.method == MoveMethod::Live;
         let epoch = if is_live { moved.epoch } else { vm.last_epoch.next() };
         if self.assign(id, moved.to, epoch, context).is_ok()
-            && let Some(vm) = self.vms.get_mut(id).filter(|_| is_live)
+            && is_live
+            && let Some(vm) = self.vms.get_mut(id)
         {
             vm.in_partition = moved.in_partition;
             // The guest keeps its names and ports until the target's checks disagree.
@@ -237,24 +238,15 @@ impl ClusterState {
 
     /// Has the target delete the copy of a move that has ended before its commit.
     pub(super) fn discard_copy(&mut self, operation: &Operation, moved: &Move) {
+        if !self.nodes.contains_key(&moved.to) {
+            return;
+        }
         // A recovered cluster may have lost the commit, and the copy would then have the newest data.
         let is_recovered = self.incarnation() != moved.incarnation;
         let disposition = if is_recovered { VolumeDisposition::Keep } else { VolumeDisposition::Delete };
-        for (name, image) in operation.volumes.iter().filter(|_| self.nodes.contains_key(&moved.to)) {
-            let copy = Volume {
-                node: moved.to,
-                instance: moved.epoch,
-                size_mib: image.size_mib,
-                image: image.image.clone(),
-                made: Creation::Begun,
-                rbd: None,
-                identity: None,
-                before_import: None,
-                measured_mib: None,
-                measured_files: None,
-                last_use: None,
-                disposition,
-            };
+        for (name, image) in &operation.volumes {
+            let image = Image { instance: moved.epoch, ..image.clone() };
+            let copy = Volume { disposition, ..Volume::new(moved.to, image, Creation::Begun) };
             self.abandoned.entry(operation.vm.clone()).or_default().push((name.clone(), copy));
         }
     }
@@ -264,25 +256,20 @@ impl ClusterState {
         let Some(current) = self.volumes.get(id) else { return };
         let mut deleted = Vec::new();
         for (name, image) in self.abandoned.get_mut(id).into_iter().flatten() {
-            if current.get(name).is_some_and(|volume| {
-                image.disposition == VolumeDisposition::Superseded { by: volume.instance }
-            }) {
+            let Some(volume) = current.get(name) else { continue };
+            if image.disposition == (VolumeDisposition::Superseded { by: volume.instance }) {
                 image.disposition = VolumeDisposition::Delete;
-                deleted.push(EventKind::VolumeDeletionRequested {
-                    vm: id.clone(),
-                    volume: name.clone(),
-                    node: image.node,
-                });
+                deleted.push((name.clone(), image.node));
             }
         }
-        for event in deleted {
-            self.note(context, event);
+        for (volume, node) in deleted {
+            self.note(context, EventKind::VolumeDeletionRequested { vm: id.clone(), volume, node });
         }
     }
 
     /// Records that a drain or a rebalance restarts a VM on another host.
     pub(crate) fn begin_relocation(&mut self, id: &VmId, from: NodeId, context: ApplyContext) {
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(id);
         // A VM with local volumes only stops, and waits for its host.
         if self.check_idle(id).is_ok()
             && spec

@@ -2,7 +2,7 @@
 
 use blixard_model::VmId;
 
-use super::{ApplyContext, cut};
+use super::{ApplyContext, REASON_MAX_BYTES, cut};
 use crate::data::state::{
     CopyProgress, LocalBackup, OPERATIONS_KEPT, Operation, OperationEnd, OperationKind, OperationPhase,
     OperationResult, StoredBackup,
@@ -18,7 +18,7 @@ impl ClusterState {
         self.data.last_operation = id;
         let change = DataChange::OperationBegun { operation: id, kind: operation.noun().to_owned() };
         self.data.operations.insert(vm.clone(), operation);
-        self.note(context, EventKind::Data { vm, change });
+        self.note_data(&vm, change, context);
         Outcome::Begun { revision: context.revision, operation: id }
     }
 
@@ -26,7 +26,7 @@ impl ClusterState {
         let Some(operation) = self.data.operations.get_mut(id) else { return };
         (operation.phase, operation.progress) = (phase, CopyProgress::default());
         let change = DataChange::OperationPhase { operation: operation.id, phase };
-        self.note(context, EventKind::Data { vm: id.clone(), change });
+        self.note_data(id, change, context);
     }
 
     pub(super) fn end_operation(&mut self, id: &VmId, result: OperationResult, context: ApplyContext) {
@@ -34,9 +34,10 @@ impl ClusterState {
         let (kind, has_succeeded) = (operation.noun().to_owned(), result == OperationResult::Succeeded);
         let change =
             DataChange::OperationEnded { operation: operation.id, kind, result: result.without_console() };
-        self.note(context, EventKind::Data { vm: id.clone(), change });
+        self.note_data(id, change, context);
         // After a recovery, the snapshot may long be complete.
-        let is_in_doubt = self.has(Feature::DataIdentity) && matches!(result, OperationResult::Cancelled(_));
+        let may_be_complete =
+            self.has(Feature::DataIdentity) && matches!(result, OperationResult::Cancelled(_));
         match (&operation.kind, &result) {
             (_, OperationResult::Succeeded) if self.is_tracked_backup(&operation) => {
                 self.record_backup(Some(id), Ok(operation.copied.unwrap_or(context.at)), context);
@@ -51,7 +52,7 @@ impl ClusterState {
                 self.record_backup(Some(id), Err(reason.to_string()), context);
             }
             (OperationKind::Snapshot { name }, _)
-                if !has_succeeded && operation.is_committed() && !is_in_doubt =>
+                if !has_succeeded && operation.is_committed() && !may_be_complete =>
             {
                 self.discard_snapshots(id, |known, _| known == name, context);
             }
@@ -76,6 +77,10 @@ impl ClusterState {
         }
     }
 
+    pub(super) fn cancel_operation(&mut self, id: &VmId, reason: &str, context: ApplyContext) {
+        self.end_operation(id, OperationResult::Cancelled(reason.to_owned()), context);
+    }
+
     /// Applies a host's report about the current phase. Progress causes no event, because there is much of it.
     pub(super) fn report_phase(
         &mut self,
@@ -94,11 +99,7 @@ impl ClusterState {
             PhaseStatus::Waiting(reason) => operation.error = Some(cut(reason)),
             PhaseStatus::Failed(reason) if operation.is_committed() => operation.error = Some(cut(reason)),
             PhaseStatus::Failed(reason) => {
-                self.end_operation(
-                    id,
-                    OperationResult::Failed(reason.truncated(super::REASON_MAX_BYTES)),
-                    context,
-                );
+                self.end_operation(id, OperationResult::Failed(reason.truncated(REASON_MAX_BYTES)), context);
             }
             PhaseStatus::Done(result) => self.finish_phase(id, result, context),
         }
@@ -162,7 +163,7 @@ impl ClusterState {
             _ => {}
         }
         match operation.phase {
-            OperationPhase::Stopping if self.vms.get(id).is_some_and(|vm| vm.run.host().is_some()) => {
+            OperationPhase::Stopping if self.is_placed(id) => {
                 self.stop_for_operation(id, context);
                 return false;
             }

@@ -4,7 +4,7 @@
 use blixard_model::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::apply::ApplyContext;
-use crate::data::state::{FoundVolume, Hold, Operation, OperationKind, OperationResult, Rename};
+use crate::data::state::{FoundVolume, Hold, Operation, OperationKind, Rename};
 use crate::model::{ClusterState, Creation, DataChange, Files, Volume, VolumeDisposition, floor_of};
 
 impl ClusterState {
@@ -19,11 +19,7 @@ impl ClusterState {
             if operation.is_restore() && operation.is_committed() {
                 self.hold(&operation.vm, Hold::InterruptedRestore, context);
             }
-            self.end_operation(
-                &operation.vm,
-                OperationResult::Cancelled("the cluster was recovered".to_owned()),
-                context,
-            );
+            self.cancel_operation(&operation.vm, "the cluster was recovered", context);
         }
         // The directory may belong to a later VM of the same name.
         let discarded = self.vms.iter().filter(|(_, vm)| {
@@ -50,22 +46,19 @@ impl ClusterState {
         }
     }
 
-    fn hold_earlier_names(
-        &mut self,
-        FoundVolume { volume: VolumeId { vm, .. }, identity, .. }: &FoundVolume,
-        context: ApplyContext,
-    ) {
-        let has_it = |other: &&VmId| {
+    fn hold_earlier_names(&mut self, found: &FoundVolume, context: ApplyContext) {
+        let FoundVolume { volume: VolumeId { vm, .. }, identity, .. } = found;
+        let has_same_data = |other: &&VmId| {
             self.volumes_of(other).any(|(_, volume)| identity.is_some() && volume.identity == *identity)
         };
         let others = self.volumes.keys().filter(|other| *other != vm && other.tenant() == vm.tenant());
-        for other in others.filter(has_it).cloned().collect::<Vec<_>>() {
+        for other in others.filter(has_same_data).cloned().collect::<Vec<_>>() {
             self.hold(&other, Hold::FoundAs(vm.clone()), context);
         }
     }
 
     fn is_known_image(&self, node: NodeId, volume: &VolumeId, instance: Epoch) -> bool {
-        let is_it = |name: &VolumeName, record: &Volume| {
+        let is_same_image = |name: &VolumeName, record: &Volume| {
             (name, record.node, record.instance) == (&volume.name, node, instance)
         };
         let is_source = |operation: &Operation| match &operation.kind {
@@ -78,22 +71,20 @@ impl ClusterState {
         // The copy of a move that the recovery has ended is recorded as begun, although it may have been committed.
         let is_open =
             |record: &Volume| (record.made, record.disposition) == (Creation::Begun, VolumeDisposition::Keep);
-        self.volumes_of(&volume.vm).any(|(name, record)| is_it(name, record))
-            || self.images_of(&volume.vm).any(|(name, record)| is_it(name, record) && !is_open(record))
+        self.volumes_of(&volume.vm).any(|(name, record)| is_same_image(name, record))
+            || self
+                .images_of(&volume.vm)
+                .any(|(name, record)| is_same_image(name, record) && !is_open(record))
             || self.data.operations.values().any(is_source)
     }
 
-    fn record_found(
-        &mut self,
-        node: NodeId,
-        FoundVolume { volume: VolumeId { vm: id, name }, image, identity }: &FoundVolume,
-        context: ApplyContext,
-    ) {
-        self.drop_abandoned(|of, known, record| {
-            (of, known, record.node, record.instance) == (id, name, node, image.instance)
+    fn record_found(&mut self, node: NodeId, found: &FoundVolume, context: ApplyContext) {
+        let FoundVolume { volume: VolumeId { vm: id, name }, image, identity } = found;
+        self.drop_abandoned(|owner, known, record| {
+            (owner, known, record.node, record.instance) == (id, name, node, image.instance)
         });
         let floor = Epoch(floor_of(self.incarnation()));
-        let current = self.volumes.get(id).and_then(|volumes| volumes.get(name));
+        let current = self.volume_record(id, name);
         let is_older = current.is_some_and(|record| {
             image.instance < record.instance
                 && record.instance <= floor
@@ -104,25 +95,16 @@ impl ClusterState {
             && self
                 .volumes_of(id)
                 .all(|(_, record)| record.stored_on() == Some(node) && record.image != image.image);
-        let found = Volume {
-            node,
-            instance: image.instance,
-            size_mib: image.size_mib,
-            image: image.image.clone(),
-            made: Creation::Created,
+        let record = Volume {
             disposition: if is_older || is_only { VolumeDisposition::Keep } else { VolumeDisposition::Rival },
-            rbd: None,
             identity: identity.or_else(|| self.new_identity(id)),
-            before_import: None,
-            measured_mib: None,
-            measured_files: None,
-            last_use: None,
+            ..Volume::new(node, image.clone(), Creation::Created)
         };
         if is_only {
             self.data.found.insert((id.clone(), image.instance));
-            self.volumes.entry(id.clone()).or_default().insert(name.clone(), found);
+            self.volumes.entry(id.clone()).or_default().insert(name.clone(), record);
         } else {
-            self.abandoned.entry(id.clone()).or_default().push((name.clone(), found));
+            self.abandoned.entry(id.clone()).or_default().push((name.clone(), record));
         }
         self.note_data(id, DataChange::Found { volume: name.clone() }, context);
     }

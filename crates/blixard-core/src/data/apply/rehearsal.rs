@@ -41,12 +41,8 @@ impl ClusterState {
         let settings = generation.and_then(|generation| {
             Some(clone_settings(self.specs.get(&generation.spec)?, self.settings_of(generation)))
         });
-        self.begin_rehearsal(
-            self.plan_verification(id, download)?,
-            origin,
-            &settings.unwrap_or_default(),
-            context,
-        )
+        let rehearsal = self.plan_verification(id, download)?;
+        self.begin_rehearsal(rehearsal, origin, &settings.unwrap_or_default(), context)
     }
 
     fn begin_rehearsal(
@@ -96,9 +92,9 @@ impl ClusterState {
         let Some(mut operation) = self.data.operations.get(id).cloned() else { return };
         let clone = operation.clone_vm().filter(|clone| self.vms.contains_key(*clone)).cloned();
         let Some((clone, node)) = clone.zip(operation.node) else {
-            return self.end_operation(id, OperationResult::Cancelled(REMOVED.to_owned()), context);
+            return self.cancel_operation(id, REMOVED, context);
         };
-        let spec = self.vms.get(&clone).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(&clone);
         for (name, volume) in spec.into_iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local)) {
             if let Some(copy) = operation.volumes.get_mut(&name).filter(|copy| copy.backing().is_in_place()) {
                 copy.image = volume.image();
@@ -125,11 +121,8 @@ impl ClusterState {
             if is_there && !is_lost {
                 return false;
             }
-            let result = operation
-                .error
-                .clone()
-                .map(FailureReason::from)
-                .map_or(OperationResult::Succeeded, OperationResult::Failed);
+            let failure = operation.error.clone().map(FailureReason::from);
+            let result = failure.map_or(OperationResult::Succeeded, OperationResult::Failed);
             self.end_operation(id, result, context);
             return true;
         }

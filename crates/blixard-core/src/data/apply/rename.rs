@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use blixard_model::{VmId, VolumeName};
 
 use crate::apply::ApplyContext;
-use crate::data::state::{
-    CopySource, Image, Images, Operation, OperationKind, OperationPhase, OperationResult, Protected, Rename,
-};
+use crate::data::state::{CopySource, Images, Operation, OperationKind, OperationPhase, Protected, Rename};
 use crate::model::{ClusterState, DataChange, Feature, VolumeDisposition, managed};
 
 impl ClusterState {
@@ -17,7 +15,7 @@ impl ClusterState {
         let mut has_changed = false;
         for id in waiting.cloned().collect::<Vec<_>>() {
             self.stop_for_operation(&id, context);
-            if self.make_idle(&id, context) && !self.is_placed(&id) {
+            if self.prepare_rename(&id, context) && !self.is_placed(&id) {
                 self.rename_volumes(&id, &id, context);
                 has_changed = true;
             }
@@ -26,20 +24,16 @@ impl ClusterState {
     }
 
     /// Cancels the VM's operation if it can. Returns whether its data can be renamed once it has stopped.
-    pub(crate) fn make_idle(&mut self, id: &VmId, context: ApplyContext) -> bool {
+    pub(crate) fn prepare_rename(&mut self, id: &VmId, context: ApplyContext) -> bool {
         let cancels = |open: &Operation| {
             // A committed move only waits for the VM's health.
             open.as_move().is_some() || !open.is_committed() && !open.is_trial
         };
         if self.data.operations.get(id).is_some_and(cancels) {
-            self.end_operation(
-                id,
-                OperationResult::Cancelled("a deployment renames the data".to_owned()),
-                context,
-            );
+            self.cancel_operation(id, "a deployment renames the data", context);
         }
         !self.data.operations.contains_key(id)
-            && !self.moves_files(id)
+            && !self.is_renaming_files(id)
             && self.rivals_of(id).next().is_none()
             && self.check_renaming_hosts(id).is_ok()
     }
@@ -88,7 +82,7 @@ impl ClusterState {
     }
 
     pub(crate) fn pass_protection(&mut self, from: &VmId, to: &VmId, context: ApplyContext) {
-        let Some(spec) = self.vms.get(to).and_then(|vm| self.target_spec(vm)) else { return };
+        let Some(spec) = self.target_spec_of(to) else { return };
         let protection = self.safe_protection(from, self.settings_in_force(to).rollout.protection, spec);
         self.set_protection(to, protection, context);
     }
@@ -106,7 +100,7 @@ impl ClusterState {
 
     /// Moves the records to the names and images in the spec of `to`, and has their host move the files.
     fn rename_volumes(&mut self, from: &VmId, to: &VmId, context: ApplyContext) {
-        let spec = self.vms.get(to).and_then(|vm| self.target_spec(vm)).cloned();
+        let spec = self.target_spec_of(to).cloned();
         let kept = self.volumes_of(from).filter(|(_, volume)| volume.disposition == VolumeDisposition::Keep);
         let names: Vec<VolumeName> = kept.map(|(name, _)| name.clone()).collect();
         if names.is_empty() {
@@ -132,10 +126,7 @@ impl ClusterState {
             if record.rbd.is_none() && (from, &old) != (to, &name) {
                 node = Some(record.node);
                 rename.volumes.insert(name.clone(), (old, std::mem::replace(&mut record.instance, instance)));
-                volumes.insert(
-                    name.clone(),
-                    Image { image: record.image.clone(), size_mib: record.size_mib, instance },
-                );
+                volumes.insert(name.clone(), record.to_image());
             }
             self.volumes.entry(to.clone()).or_default().insert(name, record);
         }
@@ -147,10 +138,8 @@ impl ClusterState {
         }
         if node.is_some() {
             let operation = self.new_operation(to, OperationKind::Rename(rename), CopySource::Stopped);
-            self.begin_operation(
-                Operation { phase: OperationPhase::Installing, node, volumes, ..operation },
-                context,
-            );
+            let phase = OperationPhase::Installing;
+            self.begin_operation(Operation { phase, node, volumes, ..operation }, context);
         }
     }
 }

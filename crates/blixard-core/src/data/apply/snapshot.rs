@@ -9,7 +9,7 @@ use crate::data::state::{
 };
 use crate::model::command::Outcome;
 use crate::model::rejection::{DataRejection as Refused, Rejection};
-use crate::model::{ClusterState, DataChange, EventKind};
+use crate::model::{ClusterState, DataChange};
 
 pub(super) fn snapshot_of(
     operation: &Operation,
@@ -19,9 +19,8 @@ pub(super) fn snapshot_of(
     context: ApplyContext,
 ) -> Snapshot {
     let Operation { id, generation, by, .. } = *operation;
-    let identities = operation.identities.clone();
     Snapshot {
-        identities,
+        identities: operation.identities.clone(),
         origin: None,
         node,
         volumes,
@@ -91,8 +90,7 @@ impl ClusterState {
             }
         }
         for name in names {
-            let change = DataChange::SnapshotDeletionRequested { name };
-            self.note(context, EventKind::Data { vm: id.clone(), change });
+            self.note_data(id, DataChange::SnapshotDeletionRequested { name }, context);
         }
     }
 
@@ -127,7 +125,6 @@ impl ClusterState {
                 self.data.snapshots.remove(id);
             }
         }
-        let change = DataChange::SnapshotDeleted { name: name.clone() };
-        self.note(context, EventKind::Data { vm: id.clone(), change });
+        self.note_data(id, DataChange::SnapshotDeleted { name: name.clone() }, context);
     }
 }

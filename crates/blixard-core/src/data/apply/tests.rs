@@ -24,6 +24,7 @@ use std::assert_matches;
 use blixard_model::definition::{Hypervisor, VolumeKind};
 use blixard_model::{Definition, NodeId, OperationId};
 
+use crate::apply::tests::{deploy_of, host_failure, no_answer};
 use crate::data::state::{CopyProgress, Operation, OperationPhase, OperationResult};
 use crate::fencing::assignment::data::{DataOrders, Step};
 use crate::fencing::assignment::{Index, assignments_of};
@@ -57,12 +58,35 @@ fn cancel(operation: u64) -> Command {
     Command::Data(DataCommand::Cancel { operation: OperationId(operation), failure: None })
 }
 
-/// Two hosts, and `db`, which is healthy on the first.
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
-    cluster.deploy("db", "one", database());
+fn back_up() -> Command {
+    begin(OperationRequest::Backup { repository: "offsite".parse().unwrap(), initializes: false })
+}
+
+/// A report from a host's first daemon.
+fn data_report(node: u64, report: DataReport) -> Command {
+    Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node, 1), report })
+}
+
+/// A host's report about the current phase of an operation.
+fn report_on(node: u64, operation: &Operation, status: PhaseStatus) -> Command {
+    data_report(node, DataReport::Phase { operation: operation.id, phase: operation.phase, status })
+}
+
+fn done() -> PhaseStatus {
+    PhaseStatus::Done(PhaseResult::default())
+}
+
+/// `db` with this spec, healthy on the first of these hosts.
+fn booted(hosts: &[(u64, u64)], spec: Definition) -> Cluster {
+    let mut cluster = Cluster::with_hosts(hosts);
+    cluster.deploy("db", "one", spec);
     cluster.boot("db", 1, HealthStatus::Healthy);
     cluster
+}
+
+/// Two hosts, and `db`, which is healthy on the first.
+fn cluster() -> Cluster {
+    booted(&[(1, 1024), (2, 1024)], database())
 }
 
 impl Cluster {
@@ -84,21 +108,31 @@ impl Cluster {
     }
 
     fn phase_report(&self, status: PhaseStatus) -> Command {
-        let Operation { id, phase, node, .. } = *self.operation();
-        let report = DataReport::Phase { operation: id, phase, status };
-        Command::Data(DataCommand::Report { node: node.unwrap(), daemon: daemon(node.unwrap().0, 1), report })
+        report_on(self.operation().node.unwrap().0, self.operation(), status)
     }
 
     #[track_caller]
     fn finish(&mut self, phase: OperationPhase) {
         assert_eq!(self.operation().phase, phase);
-        self.ok(self.phase_report(PhaseStatus::Done(PhaseResult::default())));
+        self.ok(self.phase_report(done()));
+    }
+
+    /// Completes an operation whose VM needs no stop between these phases.
+    #[track_caller]
+    fn copy_and_install(&mut self) {
+        self.finish(OperationPhase::Copying);
+        self.finish(OperationPhase::Installing);
     }
 
     fn take_snapshot(&mut self, name: &str) {
         self.ok(snapshot(name));
-        self.finish(OperationPhase::Copying);
-        self.finish(OperationPhase::Installing);
+        self.copy_and_install();
+    }
+
+    /// An operator stops `db`, and its host reports that.
+    fn stop_db(&mut self) {
+        self.ok(desired("db", Desired::Stopped));
+        self.halt("db");
     }
 
     #[track_caller]
@@ -140,9 +174,7 @@ impl Cluster {
 
     /// Deploys `db` with the JSON of its `Protection`.
     fn deploy_protected(&mut self, runner: &str, protection: &str) {
-        let Command::Deploy(mut command) = deploy(vec![definition("db", runner, database())]) else {
-            panic!()
-        };
+        let mut command = deploy_of(vec![definition("db", runner, database())]);
         command.rollout.protection.insert(vm("db"), serde_json::from_str(protection).unwrap());
         self.ok(Command::Deploy(command));
     }
@@ -178,7 +210,7 @@ fn stop_restart_deployment_deletion_and_lost_host_end_a_copy() {
     ] {
         let mut cluster = cluster();
         cluster.ok(snapshot("a"));
-        let late = cluster.phase_report(PhaseStatus::Done(PhaseResult::default()));
+        let late = cluster.phase_report(done());
         cluster.ok(command);
         assert_eq!(cluster.result().reason(), Some(reason));
         cluster.refuses(late, "outdated");
@@ -207,16 +239,13 @@ fn guest_that_cannot_be_paused_is_copied_only_while_stopped() {
     cluster.refuses(snapshot("a"), "no local or RBD volume with data");
     cluster.boot("db", 1, HealthStatus::Healthy);
     cluster.refuses(snapshot("a"), "it uses crosvm");
-    cluster.ok(desired("db", Desired::Stopped));
-    cluster.halt("db");
+    cluster.stop_db();
     cluster.take_snapshot("a");
 }
 
 #[test]
 fn running_firecracker_is_copied_only_by_an_upgraded_host() {
-    let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
-    cluster.deploy("db", "one", Definition { hypervisor: Hypervisor::Firecracker, ..database() });
-    cluster.boot("db", 1, HealthStatus::Healthy);
+    let mut cluster = booted(&[(1, 1024)], Definition { hypervisor: Hypervisor::Firecracker, ..database() });
     let mut released = cluster.clone();
     let machine_version = crate::cluster::state::version::StateMachineVersion(11);
     released.ok(session(1, 1, NodeFacts { machine_version, ..facts(1024) }));
@@ -242,13 +271,12 @@ fn operation_continues_under_a_new_daemon_only() {
     let mut cluster = cluster();
     cluster.ok(snapshot("a"));
     let (orders, events) = (cluster.orders(1), cluster.state.events.clone());
-    cluster
-        .ok(cluster
-            .phase_report(PhaseStatus::Running(CopyProgress { done_bytes: 5, ..CopyProgress::default() })));
+    let progress = CopyProgress { done_bytes: 5, ..CopyProgress::default() };
+    cluster.ok(cluster.phase_report(PhaseStatus::Running(progress)));
     assert_eq!((cluster.operation().progress.done_bytes, &cluster.state.events), (5, &events));
     cluster.ok(session(1, 2, facts(1024)));
     assert_eq!(cluster.orders(1), orders);
-    cluster.refuses(cluster.phase_report(PhaseStatus::Done(PhaseResult::default())), "another daemon");
+    cluster.refuses(cluster.phase_report(done()), "another daemon");
     let json = serde_json::to_string(&cluster.state).unwrap();
     assert_eq!(serde_json::from_str::<crate::model::ClusterState>(&json).unwrap(), cluster.state);
 }
@@ -265,11 +293,8 @@ fn snapshots_are_deleted_with_the_volumes_of_their_vm() {
     let (id, snapshot) =
         index.assignments(&cluster.state, NodeId(1)).data.deleted_snapshots.pop_first().unwrap();
     let report = DataReport::SnapshotGone { vm: id, snapshot };
-    cluster.refuses(
-        Command::Data(DataCommand::Report { node: NodeId(2), daemon: daemon(2, 1), report: report.clone() }),
-        "outdated",
-    );
-    cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    cluster.refuses(data_report(2, report.clone()), "outdated");
+    cluster.ok(data_report(1, report));
     assert!(cluster.state.data.snapshots.is_empty());
 }
 
@@ -279,6 +304,5 @@ fn committed_operation_is_a_problem_while_it_fails() {
     cluster.ok(snapshot("a"));
     cluster.finish(OperationPhase::Copying);
     cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".into())));
-    let done = cluster.phase_report(PhaseStatus::Done(PhaseResult::default()));
-    cluster.clears(Kind::Operation, "cannot finish snapshot 1: full", done);
+    cluster.clears(Kind::Operation, "cannot finish snapshot 1: full", cluster.phase_report(done()));
 }

@@ -10,9 +10,7 @@ use crate::data::state::{
     Trial, TrialStage,
 };
 use crate::model::rejection::Rejection;
-use crate::model::{
-    ClusterState, DataChange, Deletion, Desired, EventKind, Feature, HealthHistory, Rollback,
-};
+use crate::model::{ClusterState, DataChange, Deletion, Desired, EventKind, Feature, Generation, Rollback};
 
 impl ClusterState {
     /// Called when the VM's target changes from `from` to `to`. A trial that is already in progress continues, because
@@ -33,18 +31,18 @@ impl ClusterState {
 
     fn was_healthy(&self, id: &VmId, number: GenerationNumber) -> bool {
         let generation = self.vms.get(id).and_then(|vm| vm.generations.get(&number));
-        generation.is_some_and(|generation| generation.health_history == HealthHistory::EverHealthy)
+        generation.is_some_and(Generation::was_healthy)
     }
 
     /// Takes one step of the VM's trial. Returns whether there was one.
     pub(super) fn settle_trial(&mut self, id: &VmId, context: ApplyContext) -> bool {
         let Some(trial) = self.data.trials.get(id).cloned() else { return false };
-        let target = self.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep).map(|vm| vm.target);
         let node = self.created_images(id, |_| true).ok().map(|(node, _)| node);
         let has_snapshot = |name| self.data.snapshot(id, name).is_some_and(|found| Some(found.node) == node);
-        let Some(target) = target.filter(|_| node.is_some() && trial.snapshot().is_none_or(has_snapshot))
-        else {
-            return self.abandon_trial(id, context);
+        let has_data = node.is_some() && trial.snapshot().is_none_or(has_snapshot);
+        let target = match self.vms.get(id) {
+            Some(vm) if vm.deletion == Deletion::Keep && has_data => vm.target,
+            _ => return self.abandon_trial(id, context),
         };
         let is_back = target <= trial.from;
         let has_left = is_back || trial.tried.is_some_and(|tried| tried != target);
@@ -79,8 +77,8 @@ impl ClusterState {
 
     /// Ends a trial that has no result. Always returns true.
     pub(super) fn abandon_trial(&mut self, id: &VmId, context: ApplyContext) -> bool {
-        let needed = self.data.trials.get(id).and_then(Trial::needed_snapshot);
-        if let Some(name) = needed.filter(|_| self.has(Feature::DataIdentity)).cloned()
+        if self.has(Feature::DataIdentity)
+            && let Some(name) = self.data.trials.get(id).and_then(Trial::needed_snapshot).cloned()
             && self.keep_snapshot(id, &name)
         {
             self.hold(id, Hold::UnfinishedUpdate(name), context);
@@ -127,7 +125,7 @@ impl ClusterState {
         if let Some(trial) = trial {
             self.data.trials.insert(id.clone(), trial);
         } else if self.data.trials.remove(id).is_some() {
-            self.note(context, EventKind::Data { vm: id.clone(), change: DataChange::TrialEnded });
+            self.note_data(id, DataChange::TrialEnded, context);
         }
         true
     }
@@ -139,18 +137,9 @@ impl ClusterState {
                 self.stop_for_operation(id, context);
                 return false;
             }
-            Some(_) => {
-                self.end_operation(
-                    id,
-                    OperationResult::Cancelled("a deployment changed the VM".to_owned()),
-                    context,
-                );
-            }
+            Some(_) => self.cancel_operation(id, "a deployment changed the VM", context),
             None if self.awaits_volume_rename(id) => return false,
-            None => match trial
-                .snapshot()
-                .map_or_else(|| self.plan_trial_snapshot(id, trial), |name| self.plan_revert(id, name))
-            {
+            None => match self.plan_trial_operation(id, trial) {
                 Ok(operation) => {
                     drop(self.begin_operation(Operation { is_trial: true, ..operation }, context));
                 }
@@ -165,11 +154,15 @@ impl ClusterState {
         let open = self.data.operations.get_mut(id).filter(|open| open.is_trial && !open.is_committed());
         let Some(open) = open else { return false };
         open.is_trial = false;
-        self.end_operation(id, OperationResult::Cancelled("its host is lost".to_owned()), context);
+        self.cancel_operation(id, "its host is lost", context);
         true
     }
 
-    fn plan_trial_snapshot(&self, id: &VmId, trial: &Trial) -> Result<Operation, Rejection> {
+    /// The trial's snapshot, or the revert to it.
+    fn plan_trial_operation(&self, id: &VmId, trial: &Trial) -> Result<Operation, Rejection> {
+        if let Some(name) = trial.snapshot() {
+            return self.plan_revert(id, name);
+        }
         let (node, volumes) = self.created_images(id, |_| true)?;
         self.check_host_version(node)?;
         let kind = OperationKind::Snapshot { name: self.free_snapshot_name(id, "before-update")? };
@@ -186,11 +179,9 @@ impl ClusterState {
         if operation.is_temporary {
             return Ok(operation);
         }
-        let earlier = self
-            .data
-            .snapshots_of(id)
-            .filter(|(_, old)| old.reason == SnapshotReason::Update && !old.deleting);
-        self.check_space(&operation, operation.size_mib(), earlier.map(|(_, old)| old.counted_mib()).sum())?;
+        let snapshots = self.data.snapshots_of(id).map(|(_, snapshot)| snapshot);
+        let earlier = snapshots.filter(|old| old.reason == SnapshotReason::Update && !old.deleting);
+        self.check_space(&operation, operation.size_mib(), earlier.map(Snapshot::counted_mib).sum())?;
         Ok(operation)
     }
 
@@ -198,16 +189,8 @@ impl ClusterState {
     fn plan_revert(&self, id: &VmId, name: &SnapshotName) -> Result<Operation, Rejection> {
         let snapshot = self.known_snapshot(id, name)?;
 
-        let (kind, source) = (
-            OperationKind::Restore { kept: None, generation: None },
-            CopySource::Snapshot { name: name.clone() },
-        );
-        let operation = self.reading(
-            self.new_operation(id, kind, source),
-            snapshot.node,
-            &snapshot.volumes,
-            &snapshot.identities,
-        )?;
+        let kind = OperationKind::Restore { kept: None, generation: None };
+        let operation = self.operation_on_snapshot(id, kind, name, snapshot)?;
         let volumes = self.restored_images(id, snapshot.node, &operation.volumes)?;
         Ok(Operation { volumes, is_temporary: snapshot.is_temporary, ..operation })
     }
@@ -237,11 +220,8 @@ impl ClusterState {
         let is_covered = |old: &Snapshot| {
             old.identities.iter().all(|(name, identity)| current.contains(&(name.clone(), *identity)))
         };
-        self.discard_snapshots(
-            id,
-            |_, old| old.reason == reason && old.operation != operation.id && is_covered(old),
-            context,
-        );
+        let is_replaced = |old: &Snapshot| old.reason == reason && old.operation != operation.id;
+        self.discard_snapshots(id, |_, old| is_replaced(old) && is_covered(old), context);
         // After a revert, a later deployment may already have set another new generation.
         let goes_on = self.vms.get(id).is_some_and(|vm| vm.target > trial.from);
         if goes_on {
@@ -258,16 +238,13 @@ impl ClusterState {
         let Some(from) = self.vms.get(id).map(|vm| vm.target) else { return };
         if let Some(name) = trial.snapshot() {
             drop(self.set_desired(id, Desired::Stopped, context));
+            let failed = format!("the VM is stopped, because snapshot {name} was not restored: {reason}");
             if self.has(Feature::DataIdentity) && self.keep_snapshot(id, name) {
                 let stage = TrialStage::Unreverted(name.clone(), from);
                 self.set_trial(id, Some(Trial { stage, ..trial }), context);
-                self.fail_open_step(
-                    id,
-                    format!("the VM is stopped, because snapshot {name} was not restored: {reason}"),
-                );
+                self.fail_open_step(id, failed.clone());
             }
             if let Some(rollback) = self.vms.get_mut(id).and_then(|vm| vm.rollback.as_mut()) {
-                let failed = format!("the VM is stopped, because snapshot {name} was not restored: {reason}");
                 rollback.reason = format!("{failed}; {}", rollback.reason);
             }
             return;

@@ -6,11 +6,12 @@ use blixard_model::codec::HasBacking as _;
 use blixard_model::{Definition, Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
 
 use crate::apply::ApplyContext;
+use crate::data::state::Image;
 use crate::model::command::{Outcome, VolumeCommand};
 use crate::model::rejection::{DataRejection, Rejection};
 use crate::model::{
-    ClusterState, Creation, DataChange, Desired, EventKind, Feature, HealthHistory, LastUse, Phase, Run,
-    Unplaced, Volume, VolumeDisposition, managed,
+    ClusterState, Creation, DataChange, Desired, EventKind, Feature, LastUse, Phase, Run, Unplaced, Volume,
+    VolumeDisposition, managed,
 };
 use crate::task::apply::await_schedule;
 use crate::vm::apply::reset_for_retry;
@@ -46,11 +47,11 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), DataRejection> {
         let (volume, record) = self.growing_volume(id).ok_or(DataRejection::Outdated)?;
-        if record.size_mib != size_mib || self.vms.get(id).is_none_or(|vm| vm.run.host() != Some(node)) {
+        if record.size_mib != size_mib || self.placed_on(id) != Some(node) {
             return Err(DataRejection::Outdated);
         }
         let size_mib = self.next_size_mib(id, record).ok_or(DataRejection::Outdated)?;
-        if let Some(record) = self.volumes.get_mut(id).and_then(|records| records.get_mut(&volume)) {
+        if let Some(record) = self.volume_record_mut(id, &volume) {
             record.size_mib = size_mib;
         }
         self.note_data(id, DataChange::Grown { volume, size_mib }, context);
@@ -69,7 +70,7 @@ impl ClusterState {
         /// The size of the largest volume, so that no sum overflows.
         const SIZE_MAX_MIB: u64 = 1 << 30;
         let is_supported = self.has(Feature::MeasuredShares);
-        let record = self.volumes.get_mut(&id.vm).and_then(|records| records.get_mut(&id.name));
+        let record = self.volume_record_mut(&id.vm, &id.name);
         let share =
             record.filter(|record| is_supported && record.node == node && record.backing().is_directory());
         let size_mib = size_mib.min(SIZE_MAX_MIB);
@@ -101,8 +102,7 @@ impl ClusterState {
             return;
         }
         let mut generations = self.vms.get(id).into_iter().flat_map(|vm| vm.generations.range(..=vm.target));
-        let healthy =
-            generations.rfind(|(_, generation)| generation.health_history == HealthHistory::EverHealthy);
+        let healthy = generations.rfind(|(_, generation)| generation.was_healthy());
         let Some((_, generation)) = healthy else { return };
         let mount_points = self.data.settings.get(id).map(|settings| &settings.mount_points);
         for (name, volume) in self.volumes.get_mut(id).into_iter().flatten() {
@@ -119,31 +119,18 @@ impl ClusterState {
         {
             record.node = node;
         }
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
-        let Some(spec) = spec else { return };
+        let Some(spec) = self.target_spec_of(id) else { return };
         let new: Vec<(VolumeName, Volume)> = self
             .managed_volumes(id, spec)
             .filter(|(_, _, record)| record.is_none())
             .map(|(name, wanted, _)| {
-                let (made, disposition) = (Creation::Reserved, VolumeDisposition::Keep);
-                let rbd = self.new_rbd_name(id, &name, epoch);
-                (
-                    name,
-                    Volume {
-                        node,
-                        instance: epoch,
-                        size_mib: wanted.counted_mib(),
-                        image: wanted.image(),
-                        made,
-                        disposition,
-                        rbd,
-                        identity: self.new_identity(id),
-                        before_import: None,
-                        measured_mib: None,
-                        measured_files: None,
-                        last_use: None,
-                    },
-                )
+                let image = Image { image: wanted.image(), size_mib: wanted.counted_mib(), instance: epoch };
+                let record = Volume {
+                    rbd: self.new_rbd_name(id, &name, epoch),
+                    identity: self.new_identity(id),
+                    ..Volume::new(node, image, Creation::Reserved)
+                };
+                (name, record)
             })
             .collect();
         if !new.is_empty() {
@@ -205,14 +192,13 @@ impl ClusterState {
         }
         let is_meant =
             |(name, image): &(&VolumeName, &mut Volume)| **name == id.name && image.instance == instance;
-        let node = self.images_of_mut(&id.vm).find(is_meant).map(|(_, image)| {
-            (image.disposition, image.node) = (VolumeDisposition::Delete, host);
-            image.node
-        });
-        if let Some(node) = node {
-            let (vm, volume) = (id.vm.clone(), id.name.clone());
-            self.note(context, EventKind::VolumeDeletionRequested { vm, volume, node });
-        }
+        let Some((_, image)) = self.images_of_mut(&id.vm).find(is_meant) else {
+            return Ok(context.changed());
+        };
+        image.disposition = VolumeDisposition::Delete;
+        image.node = host;
+        let VolumeId { vm, name: volume } = id.clone();
+        self.note(context, EventKind::VolumeDeletionRequested { vm, volume, node: host });
         Ok(context.changed())
     }
 
@@ -225,7 +211,7 @@ impl ClusterState {
 
     /// Marks the volumes that a deleted VM has on other hosts for deletion.
     pub(crate) fn discard_volumes(&mut self, id: &VmId, context: ApplyContext) {
-        let mut going = Vec::new();
+        let mut deleted = Vec::new();
         let hosts: Vec<NodeId> =
             self.images_of(id).map(|(name, image)| self.host_for(id, name, image)).collect();
         let images = self.images_of_mut(id).zip(hosts);
@@ -233,12 +219,12 @@ impl ClusterState {
             images.filter(|((_, image), _)| image.disposition != VolumeDisposition::Delete)
         {
             (image.disposition, image.node) = (VolumeDisposition::Delete, host);
-            going.push((name.clone(), image.node));
+            deleted.push((name.clone(), image.node));
         }
         if self.volumes.get(id).is_some_and(BTreeMap::is_empty) {
             self.volumes.remove(id);
         }
-        for (volume, node) in going {
+        for (volume, node) in deleted {
             self.note(context, EventKind::VolumeDeletionRequested { vm: id.clone(), volume, node });
         }
     }
@@ -255,9 +241,11 @@ impl ClusterState {
         let is_requested = |image: &Volume| {
             (image.node, image.instance, image.disposition) == (node, instance, VolumeDisposition::Delete)
         };
-        if self.volumes.get(id).and_then(|records| records.get(volume)).is_some_and(is_requested) {
+        if self.volume_record(id, volume).is_some_and(is_requested) {
             self.take_volumes(id, std::slice::from_ref(volume));
-        } else if !self.drop_abandoned(|of, name, image| (of, name) == (id, volume) && is_requested(image)) {
+        } else if !self
+            .drop_abandoned(|owner, name, image| (owner, name) == (id, volume) && is_requested(image))
+        {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: instance });
         }
         self.note(context, EventKind::VolumeDeleted { vm: id.clone(), volume: volume.clone(), node });
@@ -277,24 +265,23 @@ impl ClusterState {
     /// Abandons these local volumes of a VM that has no placement.
     pub(crate) fn abandon(&mut self, id: &VmId, names: &[VolumeName], context: ApplyContext) {
         for (volume, record) in self.take_volumes(id, names) {
-            self.note(
-                context,
-                EventKind::VolumeForgotten { vm: id.clone(), volume: volume.clone(), node: record.node },
-            );
+            let event =
+                EventKind::VolumeForgotten { vm: id.clone(), volume: volume.clone(), node: record.node };
+            self.note(context, event);
             self.abandoned.entry(id.clone()).or_default().push((volume, record));
         }
     }
 
     /// Removes the abandoned volumes that match `gone`. Returns whether there were any.
     pub(crate) fn drop_abandoned(&mut self, gone: impl Fn(&VmId, &VolumeName, &Volume) -> bool) -> bool {
-        let mut any = false;
+        let mut has_dropped = false;
         self.abandoned.retain(|id, images| {
             let before = images.len();
             images.retain(|(name, image)| !gone(id, name, image));
-            any |= images.len() < before;
+            has_dropped |= images.len() < before;
             !images.is_empty()
         });
-        any
+        has_dropped
     }
 
     /// Abandons volumes, so that the VM can run again with new ones. The old disk image has another instance number, so
@@ -321,8 +308,7 @@ impl ClusterState {
             self.note(context, EventKind::VolumeForgotten { vm, volume, node });
         }
         let names: Vec<VolumeName> = abandoned.into_keys().collect();
-        let recorded = |name: &VolumeName| self.volumes_of(id).any(|(known, _)| known == name);
-        let shared = names.iter().any(|name| !recorded(name));
+        let has_shared = names.iter().any(|name| self.volume_record(id, name).is_none());
         let taken = self.take_volumes(id, &names);
         if !taken.is_empty() {
             self.abandoned.entry(id.clone()).or_default().extend(taken);
@@ -330,7 +316,7 @@ impl ClusterState {
         if let Some(vm) = self.vms.get_mut(id) {
             reset_for_retry(vm);
             await_schedule(vm);
-            if shared && matches!(vm.run, Run::Unplaced { why: Unplaced::Lost { .. } }) {
+            if has_shared && matches!(vm.run, Run::Unplaced { why: Unplaced::Lost { .. } }) {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
         }

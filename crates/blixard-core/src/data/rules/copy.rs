@@ -1,8 +1,10 @@
 //! Plans a copy between two VMs: an export of one, and a restore of the other that reads it.
 
-use blixard_model::{VmId, VolumeId};
+use blixard_model::VmId;
 
-use crate::data::state::{CopySource, Operation, OperationKind, OperationPhase, OperationResult, declares};
+use crate::data::state::{
+    CopySource, Operation, OperationKind, OperationPhase, OperationResult, declares, volume_id,
+};
 use crate::model::ClusterState;
 use crate::model::command::CopyRequest;
 use crate::model::rejection::{DataRejection as Refused, Rejection, VolumeRejection};
@@ -25,28 +27,19 @@ impl ClusterState {
         let mut export = if let Some(name) = snapshot {
             let found = self.known_snapshot(from, name)?;
             self.data_host(from, found.node)?;
-            let export =
-                self.new_operation(from, OperationKind::Export, CopySource::Snapshot { name: name.clone() });
-            self.reading(
-                Operation { phase: OperationPhase::Sending, ..export },
-                found.node,
-                &found.volumes,
-                &found.identities,
-            )?
+            let export = self.operation_on_snapshot(from, OperationKind::Export, name, found)?;
+            Operation { phase: OperationPhase::Sending, ..export }
         } else {
             self.plan_capture(from, OperationKind::Export, |_| true)?
         };
         if let Some(name) = volume {
             export.volumes.retain(|volume, _| volume == name);
             if export.volumes.is_empty() {
-                return Err(VolumeRejection::Unknown {
-                    id: VolumeId { vm: from.clone(), name: name.clone() },
-                }
-                .into());
+                return Err(VolumeRejection::Unknown { id: volume_id(from, name) }.into());
             }
         }
         let volumes = export.volumes.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(id);
         export.volumes.retain(|name, _| spec.is_none_or(|spec| declares(spec, name)));
         if export.volumes.is_empty() {
             return Err(Refused::NoCommonVolume { vm: id.clone(), volumes }.into());
@@ -55,17 +48,14 @@ impl ClusterState {
             super::check_only_images(&export)?;
         }
         export.node.iter().chain([node]).try_for_each(|host| self.check_host_has_identities(*host))?;
+        let kind = OperationKind::Restore { kept: None, generation: None };
         let restore = Operation {
             id: export.id.next(),
             phase: OperationPhase::Preparing,
             node: Some(*node),
             volumes: export.volumes.clone(),
             stored_as: export.stored_as.clone(),
-            ..self.new_operation(
-                id,
-                OperationKind::Restore { kept: None, generation: None },
-                CopySource::Export(export.id),
-            )
+            ..self.new_operation(id, kind, CopySource::Export(export.id))
         };
         let restore = self.plan_restore(restore, *node)?;
         // Unlike a restore, a copy is no emergency that may exceed the limits.

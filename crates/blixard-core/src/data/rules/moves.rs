@@ -32,9 +32,8 @@ impl ClusterState {
         if vm.is_some_and(|vm| placed.is_some() && running_epoch(vm).is_none()) {
             return Err(Refused::Changing { vm: id.clone() }.into());
         }
-        let is_local = |name: &VolumeName| {
-            self.volumes_of(id).any(|(known, volume)| known == name && volume.rbd.is_none())
-        };
+        let is_local =
+            |name: &VolumeName| self.volume_record(id, name).is_some_and(|volume| volume.rbd.is_none());
         let (from, volumes) = match (self.created_images(id, is_local), placed) {
             (Err(Rejection::Data(Refused::NoVolumes { .. })), _) => {
                 (placed.ok_or_else(|| refused(Unmovable::Nowhere))?, Images::new())
@@ -78,9 +77,9 @@ impl ClusterState {
         }
         let vm = self.vms.get(id);
         let spec = vm.and_then(|vm| self.target_spec(vm));
-        let runs = spec.filter(|_| vm.is_some_and(Vm::wanted)).map(|spec| self.needs(id, spec));
+        let needs = if vm.is_some_and(Vm::wanted) { spec.map(|spec| self.needs(id, spec)) } else { None };
         let disk_mib = volumes.values().map(|image| image.size_mib).sum();
-        let reserved = runs.unwrap_or_default().and(Usage { disk_mib, ..Usage::default() });
+        let reserved = needs.unwrap_or_default().and(Usage { disk_mib, ..Usage::default() });
         let refused =
             |reason| Refused::Target { vm: id.clone(), node: target.name.clone(), reason: Box::new(reason) };
         let session = self.check_move_target(id, to, target, reserved).map_err(refused)?;
@@ -109,7 +108,7 @@ impl ClusterState {
             comparison: compares
                 .then(|| Comparison { fallback: live.is_none().then_some(fallback), digests: [].into() }),
         };
-        let epoch = vm.and_then(running_epoch).filter(|_| method != MoveMethod::Offline);
+        let epoch = if method == MoveMethod::Offline { None } else { vm.and_then(running_epoch) };
         let source = epoch.map_or(CopySource::Stopped, |epoch| CopySource::Running { epoch });
         let operation = self.new_operation(id, OperationKind::Move(Box::new(moved)), source);
         Ok(Operation { phase: OperationPhase::Preparing, node: Some(from), volumes, ..operation })
@@ -156,12 +155,15 @@ impl ClusterState {
             && (spec.runner.lacks_qmp || self.failed_moves(id, FailureCause::NoLiveCopy).next().is_some())
     }
 
+    /// The retained operations of the VM's target generation.
+    fn ended_operations(&self, id: &VmId) -> impl Iterator<Item = &Operation> {
+        let generation = self.vms.get(id).map(|vm| vm.target);
+        self.data.ended.iter().filter(move |ended| ended.vm == *id && ended.generation == generation)
+    }
+
     /// The retained moves of the VM's generation that have failed with this cause.
     fn failed_moves(&self, id: &VmId, cause: FailureCause) -> impl Iterator<Item = &Move> {
-        let generation = self.vms.get(id).map(|vm| vm.target);
-        let operations =
-            self.data.ended.iter().filter(move |ended| ended.vm == *id && ended.generation == generation);
-        operations
+        self.ended_operations(id)
             .filter_map(move |ended| ended.end.as_ref()?.result.has_cause(cause).then_some(ended.as_move()?))
     }
 
@@ -177,7 +179,7 @@ impl ClusterState {
         if self.rollouts.swapped.contains(id) {
             return Some("it runs as the second instance of its last surge".to_owned());
         }
-        let facts = |node| self.nodes.get(&node)?.session.as_ref().map(|session| &session.facts);
+        let facts = |node| self.host_session(node).map(|session| &session.facts);
         let differs = |(source, target): (&NodeFacts, &NodeFacts)| {
             // These hosts compare the guest's CPUs before they copy anything.
             let is_portable = spec.runner.portable_cpu.is_some()
@@ -201,23 +203,18 @@ impl ClusterState {
 
     /// Set if the move's hosts have found their copies of the closure to differ. The text continues "because".
     pub(crate) fn closure_obstacle(&self, moved: &Move) -> Option<String> {
-        moved.has_different_closures().then(|| {
-            format!(
-                "{} and {} have different builds of its closure",
-                self.name_of(moved.from),
-                self.name_of(moved.to)
-            )
-        })
+        let [from, to] = [moved.from, moved.to].map(|node| self.name_of(node));
+        moved
+            .has_different_closures()
+            .then(|| format!("{from} and {to} have different builds of its closure"))
     }
 
     /// The same for the retained moves of the VM's generation between these hosts, so that a drain tries another.
     fn known_closure_obstacle(&self, id: &VmId, from: NodeId, to: NodeId) -> Option<String> {
-        let generation = self.vms.get(id).map(|vm| vm.target);
-        let earlier =
-            self.data.ended.iter().filter(|ended| ended.vm == *id && ended.generation == generation);
-        let mut moves =
-            earlier.filter_map(Operation::as_move).filter(|moved| moved.from == from && moved.to == to);
-        moves.find_map(|moved| self.closure_obstacle(moved))
+        let moves = self.ended_operations(id).filter_map(Operation::as_move);
+        moves
+            .filter(|moved| moved.from == from && moved.to == to)
+            .find_map(|moved| self.closure_obstacle(moved))
     }
 
     /// Whether a move was prepared for the VM's target generation, or for one that differs only in its settings.

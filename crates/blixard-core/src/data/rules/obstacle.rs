@@ -55,8 +55,10 @@ impl ClusterState {
         {
             return Some("its snapshot is being deleted");
         }
-        let generation =
-            operation.generation.filter(|_| operation.reads_volumes() || operation.is_restore())?;
+        if !operation.reads_volumes() && !operation.is_restore() {
+            return None;
+        }
+        let generation = operation.generation?;
         let Some(vm) = self.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep) else {
             return Some("the VM was deleted");
         };
@@ -72,10 +74,10 @@ impl ClusterState {
 
     /// Whether the volumes that the operation reads or installs still have their records.
     pub(super) fn has_volumes_of(&self, operation: &Operation) -> bool {
-        let owner = operation.clone_vm().filter(|_| operation.is_committed()).unwrap_or(&operation.vm);
-        let records = self.volumes.get(owner);
+        let clone = if operation.is_committed() { operation.clone_vm() } else { None };
+        let owner = clone.unwrap_or(&operation.vm);
         operation.volumes.iter().all(|(name, image)| {
-            records.and_then(|records| records.get(name)).is_some_and(|record| {
+            self.volume_record(owner, name).is_some_and(|record| {
                 record.instance == image.instance && record.disposition == VolumeDisposition::Keep
             })
         })

@@ -39,15 +39,15 @@ impl ClusterState {
         all.extend(records.filter(|(_, (place, _))| place.is_in_place()));
         for (&vm, spec) in defined {
             for (place, is_volume) in written(spec) {
-                let conflict = all.iter().find(|&&(other, (theirs, is_theirs_volume))| {
-                    let is_own = || {
+                let conflict = all.iter().find(|&&(other, (other_place, is_other_volume))| {
+                    let is_same_data = || {
                         other == vm
                             || other == self.data_owner(vm)
                             || self.rename_of(vm).is_some_and(|(old, _)| old == other)
                     };
-                    (is_volume || is_theirs_volume)
-                        && paths_overlap(place.path(), theirs.path())
-                        && !(place.path() == theirs.path() && is_own())
+                    (is_volume || is_other_volume)
+                        && paths_overlap(place.path(), other_place.path())
+                        && !(place.path() == other_place.path() && is_same_data())
                 });
                 if let Some(&(other, _)) = conflict {
                     found.push(VolumeRejection::Overlaps {
@@ -89,12 +89,10 @@ impl ClusterState {
             .filter(|node| node.eligibility == Eligibility::Open && host::meets(node, &needs).is_ok());
         match hosts.map(|node| node.name.as_str()).take(3).collect::<Vec<_>>().as_slice() {
             [] | [_] => Ok(()),
-            hosts => Err(VolumeRejection::WhichHost {
-                vm: id.clone(),
-                path: place.encode(),
-                hosts: hosts.join(" or "),
+            hosts => {
+                let hosts = hosts.join(" or ");
+                Err(VolumeRejection::WhichHost { vm: id.clone(), path: place.encode(), hosts }.into())
             }
-            .into()),
         }
     }
 }

@@ -8,7 +8,7 @@ use blixard_model::{Definition, NodeId, Settings, VmId};
 use crate::data::state::{CopySource, Operation, OperationKind, OperationPhase};
 use crate::model::command::{Download, VmDefinition};
 use crate::model::rejection::{DataRejection as Refused, Rejection};
-use crate::model::{ClusterState, Usage};
+use crate::model::{ClusterState, Usage, Vm};
 use crate::scheduler::rules::host::{self, HostRequirement};
 
 /// An operation, and the definition of its temporary VM.
@@ -46,19 +46,9 @@ impl ClusterState {
     pub(crate) fn plan_verification(&self, id: &VmId, download: &Download) -> Result<Rehearsal, Rejection> {
         self.check_download(id, download)?;
         self.data_host(id, download.node)?;
-        let (kind, source) =
-            (OperationKind::Rehearsal { clone: None }, CopySource::Backup(download.backup.clone()));
-        let operation = self.reading(
-            self.new_operation(id, kind, source),
-            download.node,
-            &download.volumes,
-            &download.backup.identities,
-        )?;
-        let definition = self.vms.get(id).and_then(|vm| {
-            let (generation, spec) = (vm.target_generation()?.clone(), self.target_spec(vm)?.clone());
-            let (drv, system, closure) = (generation.drv, generation.system, generation.closure);
-            Some(VmDefinition { vm: id.clone(), drv, system, closure, spec })
-        });
+        let operation = self.operation_on_backup(id, OperationKind::Rehearsal { clone: None }, download)?;
+        let generation = self.vms.get(id).and_then(Vm::target_generation);
+        let definition = generation.and_then(|generation| self.definition_of(id, generation).ok());
         let obstacle = match &definition {
             None => format!("VM {id} is not deployed"),
             Some(definition) => match isolate(id, &definition.spec) {
@@ -149,22 +139,18 @@ pub(crate) fn clone_settings(spec: &Definition, settings: &Settings) -> Settings
 /// The spec of the temporary VM, or the resource that prevents one. The runner is the same, so a resource on its command
 /// line cannot be left out.
 fn isolate(id: &VmId, spec: &Definition) -> Result<Definition, &'static str> {
+    let has_tap = spec.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User);
+    let has_9p_state = spec.shares.iter().any(|share| {
+        share.protocol == ShareProtocol::NineP
+            && share.backing().is_in_place()
+            && spec.volume_of(share).is_some()
+    });
     let obstacles = [
-        (
-            spec.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User),
-            "its own tap interface",
-        ),
+        (has_tap, "its own tap interface"),
         (spec.volumes_of(VolumeKind::Shared).next().is_some(), "a shared volume"),
         (spec.volumes_of(VolumeKind::Rbd).next().is_some(), "an RBD volume"),
         (spec.host_images().next().is_some(), "an image at an absolute path"),
-        (
-            spec.shares.iter().any(|share| {
-                share.protocol == ShareProtocol::NineP
-                    && share.backing().is_in_place()
-                    && spec.volume_of(share).is_some()
-            }),
-            "state on a 9p share",
-        ),
+        (has_9p_state, "state on a 9p share"),
         (!spec.devices.is_empty(), "a PCI device"),
         (spec.vsock_cid.is_some(), "a `vsockCid`"),
     ];

@@ -1,11 +1,12 @@
-//! Plans the restore of a snapshot or a backup.
+//! Plans the restore of a snapshot or a backup, and the way out of a committed one that its host cannot finish.
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Volume as Disk, VolumeKind};
-use blixard_model::{Definition, GenerationNumber, NodeId, SnapshotName, VmId, VolumeId, VolumeName};
+use blixard_model::{Definition, GenerationNumber, NodeId, SnapshotName, VmId, VolumeName};
 
 use crate::data::state::{
-    CopySource, Identities, Image, Images, Operation, OperationKind, SnapshotReason, StoredBackup, declares,
+    CopySource, Identities, Image, Images, Operation, OperationKind, OperationPhase, Snapshot,
+    SnapshotReason, StoredBackup, declares, volume_id,
 };
 use crate::model::command::Download;
 use crate::model::rejection::{DataRejection as Refused, Rejection, VolumeRejection};
@@ -29,8 +30,8 @@ impl ClusterState {
                 .generation
                 .filter(|&number| wanted.map_or(number < vm.target, |wanted| number == wanted))?;
             // A VM that was deleted and deployed again counts its generations from 1.
-            let is_own = vm.generations.get(&number)?.at <= snapshot.taken;
-            let is_usable = is_own && !snapshot.deleting && snapshot.reason != SnapshotReason::Revert;
+            let is_of_this_vm = vm.generations.get(&number)?.at <= snapshot.taken;
+            let is_usable = is_of_this_vm && !snapshot.deleting && snapshot.reason != SnapshotReason::Revert;
             is_usable.then_some((snapshot.operation, name, number))
         });
         let (_, name, number) =
@@ -46,25 +47,40 @@ impl ClusterState {
     ) -> Result<Operation, Rejection> {
         let snapshot = self.known_snapshot(id, name)?;
         let kind = OperationKind::Restore { kept: None, generation };
-        let operation = self.new_operation(id, kind, CopySource::Snapshot { name: name.clone() });
-        self.plan_restore(
-            self.reading(operation, snapshot.node, &snapshot.volumes, &snapshot.identities)?,
-            snapshot.node,
-        )
+        self.plan_restore(self.operation_on_snapshot(id, kind, name, snapshot)?, snapshot.node)
     }
 
     pub(super) fn plan_backup_restore(&self, id: &VmId, download: &Download) -> Result<Operation, Rejection> {
         self.check_download(id, download)?;
         let kind = OperationKind::Restore { kept: None, generation: None };
+        self.plan_restore(self.operation_on_backup(id, kind, download)?, download.node)
+    }
+
+    /// An operation that reads a snapshot on its host.
+    pub(crate) fn operation_on_snapshot(
+        &self,
+        id: &VmId,
+        kind: OperationKind,
+        name: &SnapshotName,
+        snapshot: &Snapshot,
+    ) -> Result<Operation, Refused> {
+        let operation = self.new_operation(id, kind, CopySource::Snapshot { name: name.clone() });
+        self.with_stored_volumes(operation, snapshot.node, &snapshot.volumes, &snapshot.identities)
+    }
+
+    /// An operation that downloads a backup.
+    pub(super) fn operation_on_backup(
+        &self,
+        id: &VmId,
+        kind: OperationKind,
+        download: &Download,
+    ) -> Result<Operation, Refused> {
         let operation = self.new_operation(id, kind, CopySource::Backup(download.backup.clone()));
-        self.plan_restore(
-            self.reading(operation, download.node, &download.volumes, &download.backup.identities)?,
-            download.node,
-        )
+        self.with_stored_volumes(operation, download.node, &download.volumes, &download.backup.identities)
     }
 
     /// Gives an operation the volumes of a copy, under the names that they have now.
-    pub(crate) fn reading(
+    fn with_stored_volumes(
         &self,
         mut operation: Operation,
         node: NodeId,
@@ -72,10 +88,10 @@ impl ClusterState {
         identities: &Identities,
     ) -> Result<Operation, Refused> {
         let id = &operation.vm;
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(id);
         for (name, image) in stored {
             let identity = identities.get(name).copied();
-            let record = |other: &VolumeName| self.volumes.get(id)?.get(other);
+            let record = |other: &VolumeName| self.volume_record(id, other);
             let candidates = self.names_of(id, name).filter(|other| {
                 *other == name || !stored.contains_key(*other) && !operation.volumes.contains_key(*other)
             });
@@ -99,10 +115,11 @@ impl ClusterState {
     /// Checks that a restore on `node` leaves no data behind that the VM uses.
     pub(crate) fn check_complete(&self, operation: &Operation, node: NodeId) -> Result<(), Refused> {
         let id = &operation.vm;
-        let Some(host) = self.nodes.get(&node).filter(|_| self.has(Feature::DataIdentity)) else {
+        if !self.has(Feature::DataIdentity) {
             return Ok(());
-        };
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        }
+        let Some(host) = self.nodes.get(&node) else { return Ok(()) };
+        let spec = self.target_spec_of(id);
         let left = self.volumes_of(id).find(|(name, volume)| {
             volume.stored_on().is_some_and(|host| host != node)
                 && volume.disposition == VolumeDisposition::Keep
@@ -111,7 +128,7 @@ impl ClusterState {
         });
         match left {
             Some((name, volume)) => Err(Refused::LacksVolume {
-                volume: Box::new(VolumeId { vm: id.clone(), name: name.clone() }),
+                volume: Box::new(volume_id(id, name)),
                 host: stored_name(self, volume.node),
                 node: host.name.clone(),
             }),
@@ -152,7 +169,7 @@ impl ClusterState {
         }
         let volumes = self.restored_images(id, node, &operation.volumes)?;
         self.check_complete(&operation, node)?;
-        // A restore ends the doubt about all images, so it must replace each of them.
+        // A restore settles all rival images, so it must replace each of them.
         if self.rivals_of(id).any(|(name, _)| !volumes.contains_key(name)) {
             return Err(Refused::Blocked { vm: id.clone() }.into());
         }
@@ -173,7 +190,7 @@ impl ClusterState {
         node: NodeId,
         stored: &Images,
     ) -> Result<Images, Rejection> {
-        let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(id);
         if spec.is_some_and(|spec| managed(spec).all(|(name, _)| !stored.contains_key(&name))) {
             let volumes = stored.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             return Err(Refused::OtherVolumes { vm: id.clone(), volumes }.into());
@@ -183,38 +200,34 @@ impl ClusterState {
         for (name, _) in stored.iter().filter(|(_, volume)| volume.backing().is_in_place()) {
             match spec {
                 Some(spec) if !declares(spec, name) => drop(images.remove(name)),
-                None if self.volumes_of(id).all(|(known, record)| known != name || record.node != node) => {
-                    return Err(VolumeRejection::NeedsPath {
-                        id: VolumeId { vm: id.clone(), name: name.clone() },
-                    }
-                    .into());
+                None if self.volume_record(id, name).is_none_or(|record| record.node != node) => {
+                    return Err(VolumeRejection::NeedsPath { id: volume_id(id, name) }.into());
                 }
                 _ => {}
             }
         }
         for (name, restored) in &mut images {
-            let named = |name: &blixard_model::VolumeName| VolumeId { vm: id.clone(), name: name.clone() };
             if let Some(wanted) = spec.and_then(|spec| spec.volume(name)) {
                 if !matches!(wanted.kind, VolumeKind::Local | VolumeKind::Rbd) {
-                    return Err(VolumeRejection::IsLocal { id: named(name) }.into());
+                    return Err(VolumeRejection::IsLocal { id: volume_id(id, name) }.into());
                 }
                 restored.image = wanted.image();
                 restored.size_mib = restored.size_mib.max(wanted.counted_mib());
             }
-            if let Some((_, record)) = self.volumes_of(id).find(|(known, _)| *known == name) {
+            if let Some(record) = self.volume_record(id, name) {
                 if record.disposition == VolumeDisposition::Delete
                     && record.stored_on().is_none_or(|host| host == node)
                 {
-                    return Err(VolumeRejection::Going { id: named(name) }.into());
+                    return Err(VolumeRejection::Going { id: volume_id(id, name) }.into());
                 }
                 let size_mib = restored.size_mib.max(record.size_mib);
-                *restored = Image { image: record.image.clone(), size_mib, instance: record.instance };
+                *restored = Image { size_mib, ..record.to_image() };
             }
             if stored
                 .get(name)
                 .is_some_and(|volume| volume.backing().is_directory() != restored.backing().is_directory())
             {
-                return Err(VolumeRejection::OtherForm { id: named(name) }.into());
+                return Err(VolumeRejection::OtherForm { id: volume_id(id, name) }.into());
             }
             let recorded = self.volumes_of(id).map(|(other, record)| (other.clone(), record.image.clone()));
             let declared = spec.into_iter().flat_map(Definition::storage);
@@ -223,7 +236,7 @@ impl ClusterState {
             if let Some((owner, image)) =
                 others.find(|(other, image)| other != name && *image == restored.image)
             {
-                return Err(VolumeRejection::ImageTaken { image, owner: named(&owner) }.into());
+                return Err(VolumeRejection::ImageTaken { image, owner: volume_id(id, &owner) }.into());
             }
         }
         Ok(images)
@@ -237,12 +250,46 @@ impl ClusterState {
                 && volume.made == Creation::Created
                 && operation.volumes.contains_key(*name)
         });
-        let images = replaced.map(|(name, volume)| {
-            (
-                name.clone(),
-                Image { image: volume.image.clone(), size_mib: volume.size_mib, instance: volume.instance },
-            )
-        });
-        images.collect()
+        replaced.map(|(name, volume)| (name.clone(), volume.to_image())).collect()
+    }
+
+    /// Whether the operation is a committed restore that a user may end.
+    pub fn is_stuck(&self, operation: &Operation) -> bool {
+        self.has(Feature::RestoreChecks)
+            && operation.is_restore()
+            && operation.phase == OperationPhase::Installing
+            && operation.error.is_some()
+            && operation.end.is_none()
+    }
+
+    /// The operation that returns a VM from its stuck restore to the data that this has kept, if its host can do that.
+    pub(crate) fn plan_undo(&self, id: &VmId) -> Option<Operation> {
+        let stuck = self.data.operations.get(id).filter(|open| self.is_stuck(open))?;
+        let OperationKind::Restore { kept: Some(name), .. } = &stuck.kind else { return None };
+        let snapshot = self.data.snapshot(id, name)?;
+        let is_local = self.volumes_of(id).all(|(_, volume)| volume.rbd.is_none());
+        let kind = OperationKind::Restore { kept: None, generation: None };
+        (is_local && self.host_has(snapshot.node, Feature::RestoreChecks)).then(|| Operation {
+            phase: OperationPhase::Installing,
+            node: Some(snapshot.node),
+            volumes: snapshot.volumes.clone(),
+            identities: snapshot.identities.clone(),
+            is_undo: true,
+            ..self.new_operation(id, kind, CopySource::Snapshot { name: name.clone() })
+        })
+    }
+
+    /// The operation's error, and for a stuck restore what a user can do.
+    pub fn explained_error(&self, operation: &Operation) -> Option<String> {
+        let error = operation.error.clone()?;
+        if !self.is_stuck(operation) {
+            return Some(error);
+        }
+        let result =
+            if self.plan_undo(&operation.vm).is_some() { "returns to the earlier data" } else { "ends it" };
+        Some(format!(
+            "{error}; the restore continues once that is fixed, and `blixard operation cancel {}` {result}",
+            operation.id
+        ))
     }
 }

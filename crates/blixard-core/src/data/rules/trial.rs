@@ -4,7 +4,7 @@ use blixard_model::{GenerationNumber, VmId};
 
 use crate::data::state::{Operation, OperationPhase, TrialStage};
 use crate::model::rejection::DataRejection;
-use crate::model::{ClusterState, Desired, Feature, HealthHistory, Presence, Vm};
+use crate::model::{ClusterState, Desired, Feature, Presence, Vm};
 
 impl ClusterState {
     /// Whether the VM has the default of `update.rollbackData`.
@@ -14,11 +14,8 @@ impl ClusterState {
 
     /// A guest that switches keeps serving, so a revert would discard its clients' writes.
     pub(crate) fn wants_trial(&self, id: &VmId, to: GenerationNumber) -> bool {
-        self.data.protected.get(id).is_some_and(|protected| protected.settings.has_trials())
-            && !self
-                .vms
-                .get(id)
-                .is_some_and(|vm| self.has_automatic_trials(id) && self.switches_to(id, vm, to))
+        let switches = |vm: &Vm| self.has_automatic_trials(id) && self.switches_to(id, vm, to);
+        self.data.has_trials(id) && !self.vms.get(id).is_some_and(switches)
     }
 
     /// Whether an imported disk replaces a volume at the next start. No earlier generation has written it, so none can return to it.
@@ -36,7 +33,7 @@ impl ClusterState {
         self.has_automatic_trials(id)
             && !self.data.trials.contains_key(id)
             && before < vm.target
-            && current.health_history == HealthHistory::EverHealthy
+            && current.was_healthy()
             && current.closure.root != earlier.closure.root
             && self.target_spec(vm).is_some_and(|spec| !spec.switches())
     }
@@ -80,10 +77,9 @@ impl ClusterState {
 
     /// Whether the old generation runs until its host has fetched the new one. The host then ends the placement.
     pub(crate) fn fetches_before_trial(&self, id: &VmId) -> bool {
-        let host = self.vms.get(id).and_then(|vm| vm.run.host());
         self.is_capturing(id)
             && self.trial_operation(id).is_some_and(|open| open.phase == OperationPhase::Stopping)
-            && host.is_some_and(|host| self.host_has(host, Feature::AutoRollbackData))
+            && self.placed_on(id).is_some_and(|host| self.host_has(host, Feature::AutoRollbackData))
     }
 
     /// Whether no client may reach the VM, because a revert would discard its writes.
@@ -93,7 +89,7 @@ impl ClusterState {
 
     /// Whether the host may put overlays on the VM's images, instead of copying them for this operation.
     pub(crate) fn defers_copy(&self, operation: &Operation) -> bool {
-        let spec = self.vms.get(&operation.vm).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(&operation.vm);
         // The snapshot of a revert that is repeated is no longer temporary, but its copy may still be deferred.
         (operation.is_temporary || operation.is_trial && operation.is_restore())
             && spec.is_some_and(|spec| spec.runner.opens_overlays)

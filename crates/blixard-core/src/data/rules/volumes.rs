@@ -7,6 +7,7 @@ use blixard_model::codec::HasBacking as _;
 use blixard_model::definition::{Storage, VolumeKind};
 use blixard_model::{Definition, Epoch, NodeId, VmId, VolumeId, VolumeName};
 
+use crate::data::state::volume_id;
 use crate::model::command::VmDefinition;
 use crate::model::rejection::{DataRejection, Rejection, VolumeRejection as Refused};
 use crate::model::{ClusterState, Feature, PinReason, Run, Vm, Volume};
@@ -32,10 +33,6 @@ impl fmt::Display for OversizedVolume {
     }
 }
 
-fn named(vm: &VmId, name: &VolumeName) -> VolumeId {
-    VolumeId { vm: vm.clone(), name: name.clone() }
-}
-
 impl ClusterState {
     /// Rejects a deployment that would lose the data of an existing volume.
     pub(crate) fn check_volumes(&self, vms: &[VmDefinition]) -> Result<(), Rejection> {
@@ -50,14 +47,14 @@ impl ClusterState {
             let Some(records) = self.volumes.get(owner) else { continue };
             for volume in spec.storage() {
                 let Some(name) = volume.volume_name() else { continue };
-                let id = named(vm, &name);
+                let id = volume_id(vm, &name);
                 let found = self.record_for(owner, spec, &name);
                 let record_name = found.map_or(&name, |(record_name, _)| record_name);
                 let same_image = |(other, record): &(&VolumeName, &Volume)| {
                     *other != record_name && record.backing() == volume.backing
                 };
                 if let Some((other, _)) = records.iter().find(same_image) {
-                    let (image, owner) = (volume.image(), named(vm, other));
+                    let (image, owner) = (volume.image(), volume_id(vm, other));
                     refused.push(Refused::ImageTaken { image, owner }.into());
                 }
                 let Some((_, record)) = found else { continue };
@@ -84,7 +81,11 @@ impl ClusterState {
     pub fn oversized_volumes(&self, vm: &VmId, spec: &Definition) -> Vec<OversizedVolume> {
         let kept = |(name, wanted, record): (VolumeName, Storage<'_>, Option<&Volume>)| {
             let (size_mib, wanted_mib) = (record?.size_mib, wanted.counted_mib());
-            (wanted_mib < size_mib).then(|| OversizedVolume { id: named(vm, &name), size_mib, wanted_mib })
+            (wanted_mib < size_mib).then(|| OversizedVolume {
+                id: volume_id(vm, &name),
+                size_mib,
+                wanted_mib,
+            })
         };
         let growing = spec.runner.growing_volume.clone();
         let fixed = self.managed_volumes(vm, spec).filter(|(name, ..)| growing.as_ref() != Some(name));
@@ -92,29 +93,20 @@ impl ClusterState {
     }
 
     fn check_together(&self, vm: &VmId, spec: &Definition) -> Result<(), Rejection> {
-        let recorded =
+        let mut recorded =
             self.local_volumes(vm, spec).filter_map(|(name, _, record)| Some((name, record?.node)));
-        let mut first: Option<(VolumeName, NodeId)> = None;
-        for (name, node) in recorded {
-            match &first {
-                None => first = Some((name, node)),
-                Some((other, elsewhere)) if *elsewhere != node => {
-                    let (vm, other, elsewhere) = (vm.clone(), other.clone(), *elsewhere);
-                    return Err(Refused::OnSeveralHosts { vm, one: name, node, other, elsewhere }.into());
-                }
-                Some(_) => {}
-            }
-        }
-        Ok(())
+        let Some((other, elsewhere)) = recorded.next() else { return Ok(()) };
+        let Some((name, node)) = recorded.find(|(_, node)| *node != elsewhere) else { return Ok(()) };
+        Err(Refused::OnSeveralHosts { vm: vm.clone(), one: name, node, other, elsewhere }.into())
     }
 
     /// Checks that a host has the VM's local and shared volumes.
     pub(crate) fn check_pin(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         if let Some(name) = self.volume_being_deleted(id, spec) {
-            return Err(Refused::Going { id: named(id, &name) }.into());
+            return Err(Refused::Going { id: volume_id(id, &name) }.into());
         }
-        let session = self.nodes.get(&node).and_then(|host| host.session.as_ref());
+        let session = self.host_session(node);
         for (name, _) in spec.volumes_of(VolumeKind::Shared) {
             if session.is_none_or(|session| !session.facts.shared.contains_key(&name)) {
                 return Err(Refused::NotShared { node, name }.into());
@@ -127,7 +119,7 @@ impl ClusterState {
         };
         Err(match pin.hold {
             PinReason::Has | PinReason::Shares => {
-                Refused::Elsewhere { id: named(id, &name), host, node }.into()
+                Refused::Elsewhere { id: volume_id(id, &name), host, node }.into()
             }
             PinReason::MayWrite => Refused::MayBeWritten { host, name }.into(),
         })
@@ -157,7 +149,7 @@ impl ClusterState {
         id: &VolumeId,
         instance: Option<Epoch>,
     ) -> Result<&Volume, Rejection> {
-        let record = self.volumes.get(&id.vm).and_then(|records| records.get(&id.name));
+        let record = self.volume_record(&id.vm, &id.name);
         let Some(record) =
             record.filter(|record| instance.is_none_or(|instance| instance == record.instance))
         else {
@@ -204,23 +196,27 @@ impl ClusterState {
             found.extend(volumes.into_iter().filter(meant).map(|name| (name, node)));
         }
         match only {
-            Some(name) if found.is_empty() => return Err(Refused::Unknown { id: named(id, name) }.into()),
+            Some(name) if found.is_empty() => return Err(Refused::Unknown { id: volume_id(id, name) }.into()),
             None if vm.is_none() && found.is_empty() => {
                 return Err(Rejection::UnknownVm { vm: id.clone() });
             }
             None if found.is_empty() => return Err(Refused::None { vm: id.clone() }.into()),
             _ => {}
         }
-        let in_use = found.keys().find(|name| self.uses(id, name));
-        if let Some(name) = in_use.filter(|_| self.placement_ended_by_forget(id).is_none()) {
-            return Err(Refused::InUse { id: named(id, name), placed: true }.into());
+        if let Some(name) = found.keys().find(|name| self.uses(id, name))
+            && self.placement_ended_by_forget(id).is_none()
+        {
+            return Err(Refused::InUse { id: volume_id(id, name), placed: true }.into());
         }
         Ok(found)
     }
 
     /// The placement on a lost host that ends if the VM's volumes are abandoned. The VM may still be running there.
     pub fn placement_ended_by_forget(&self, id: &VmId) -> Option<(NodeId, Epoch)> {
-        let vm = self.vms.get(id).filter(|_| self.has(Feature::ForgetOnLostHost))?;
+        if !self.has(Feature::ForgetOnLostHost) {
+            return None;
+        }
+        let vm = self.vms.get(id)?;
         let Run::Placed { epoch, .. } = vm.run else { return None };
         Some((self.may_run_on_lost_host(vm)?, epoch))
     }

@@ -100,11 +100,12 @@ pub enum Hold {
 impl ClusterState {
     /// The ID for the data that the current command creates.
     pub(crate) fn new_identity(&self, vm: &VmId) -> Option<DataId> {
-        let identity = self.identity.filter(|_| self.has(Feature::DataIdentity))?;
-        Some(DataId::of(&format!(
-            "{} {vm} {} {}",
-            identity.cluster, identity.incarnation, self.applied.index
-        )))
+        if !self.has(Feature::DataIdentity) {
+            return None;
+        }
+        let identity = self.identity?;
+        let seed = format!("{} {vm} {} {}", identity.cluster, identity.incarnation, self.applied.index);
+        Some(DataId::of(&seed))
     }
 
     /// The identities of those of a VM's volumes that `images` names.
@@ -119,11 +120,8 @@ impl ClusterState {
         vm: &VmId,
         name: &'a VolumeName,
     ) -> impl Iterator<Item = &'a VolumeName> + use<'a> {
-        let known = self
-            .data
-            .lineages
-            .get(vm)
-            .and_then(|lineage| lineage.volumes.iter().find(|names| names.contains(name)));
+        let lineage = self.data.lineages.get(vm);
+        let known = lineage.and_then(|lineage| lineage.volumes.iter().find(|names| names.contains(name)));
         std::iter::once(name).chain(known.into_iter().flatten())
     }
 
@@ -145,12 +143,10 @@ impl ClusterState {
 
     /// Whether the VM's target generation knows one of its volumes by another name than its host does.
     pub(crate) fn awaits_volume_rename(&self, id: &VmId) -> bool {
-        let vm = self
-            .data
-            .lineages
-            .get(id)
-            .and_then(|_| self.vms.get(id))
-            .filter(|vm| vm.deletion == Deletion::Keep);
+        if !self.data.lineages.contains_key(id) {
+            return false;
+        }
+        let vm = self.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep);
         vm.and_then(|vm| self.target_spec(vm)).is_some_and(|spec| {
             managed(spec).any(|(name, _)| {
                 self.record_for(id, spec, &name).is_some_and(|(record_name, _)| *record_name != name)
@@ -198,11 +194,8 @@ impl ClusterState {
 
     /// The VM whose data had this name last, before a rename.
     pub fn renamed_to(&self, old: &VmId) -> Option<&VmId> {
-        let spans = self
-            .data
-            .lineages
-            .iter()
-            .flat_map(|(id, lineage)| lineage.vms.iter().map(move |span| (id, span)));
+        let lineages = self.data.lineages.iter();
+        let spans = lineages.flat_map(|(id, lineage)| lineage.vms.iter().map(move |span| (id, span)));
         let (id, _) = spans.filter(|(_, span)| span.vm == *old).max_by_key(|(_, span)| span.until)?;
         (id != old).then_some(id)
     }

@@ -92,7 +92,7 @@ impl Operation {
 
     /// The move, until it is committed.
     pub fn pending_move(&self) -> Option<&Move> {
-        self.as_move().filter(|_| !self.is_committed())
+        if self.is_committed() { None } else { self.as_move() }
     }
 }
 

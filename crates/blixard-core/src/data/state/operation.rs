@@ -139,14 +139,12 @@ pub enum OperationKind {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum CopySource {
     /// The volumes of a VM that keeps running in this placement.
-    Running {
-        epoch: Epoch,
-    },
+    Running { epoch: Epoch },
     /// The volumes of a VM that is not placed until they are copied.
     Stopped,
-    Snapshot {
-        name: SnapshotName,
-    },
+    /// A snapshot of the operation's VM, which cannot be deleted meanwhile.
+    Snapshot { name: SnapshotName },
+    /// The operation's host downloads it from its repository.
     Backup(StoredBackup),
     /// Another VM's export.
     Export(OperationId),
@@ -289,7 +287,7 @@ impl Operation {
     }
 
     /// Whether `vm` must not be placed now.
-    pub(super) fn holds(&self, vm: &VmId) -> bool {
+    pub(super) fn holds_vm(&self, vm: &VmId) -> bool {
         match &self.kind {
             OperationKind::Move(moved) => {
                 let has_stopped = matches!(

@@ -110,10 +110,9 @@ impl BackupPolicy {
                 (format!("backupRepositories.{tenant}.{name}"), tenant.clone(), repository)
             })
         });
-        of_tenants.chain(
-            self.cluster_repository()
-                .map(|(tenant, repository)| ("backup.repository".to_owned(), tenant, repository)),
-        )
+        let cluster = self.cluster_repository();
+        of_tenants
+            .chain(cluster.map(|(tenant, repository)| ("backup.repository".to_owned(), tenant, repository)))
     }
 
     /// Whether the secret opens the cluster's own repository.
@@ -197,10 +196,8 @@ impl Repository {
         }
         for (key, name) in [("secret", Some(&self.secret)), ("loginSecret", self.login_secret.as_ref())] {
             if name.is_some_and(|name| SecretId::new(tenant.clone(), name).is_err()) {
-                return Err((
-                    key,
-                    format!("expected the name of a secret of tenant {tenant}, without the tenant"),
-                ));
+                let problem = format!("expected the name of a secret of tenant {tenant}, without the tenant");
+                return Err((key, problem));
             }
         }
         match (backend, &self.login_secret) {
@@ -214,16 +211,13 @@ impl Repository {
             _ => {}
         }
         let is_key = |key: &String| key.contains(' ') && is_text(key, " +/=@.-_");
+        let is_bad_region = |region: &String| backend != Backend::S3 || !is_text(region, "-_");
         match (backend, &self.host_key) {
             (Backend::Sftp, key) if !key.as_ref().is_some_and(is_key) => {
                 invalid("hostKey", "expected the server's public key, such as `ssh-ed25519 AAAA…`")
             }
             (Backend::Directory | Backend::S3, Some(_)) => invalid("hostKey", "only SFTP has a host key"),
-            _ if self
-                .region
-                .as_ref()
-                .is_some_and(|region| backend != Backend::S3 || !is_text(region, "-_")) =>
-            {
+            _ if self.region.as_ref().is_some_and(is_bad_region) => {
                 invalid("region", "only S3 has a region, such as `eu-central-1`")
             }
             _ => Ok(()),

@@ -106,14 +106,14 @@ impl ClusterState {
 
     /// The host that a VM must stay on because of its shares.
     pub fn share_pin(&self, id: &VmId, spec: &Definition) -> Option<NodeId> {
-        let host =
-            *self.data.share_hosts.get(id).filter(|_| spec.placement.on_partition != OnPartition::Replace)?;
-        (!self.local_shares(id, spec, host).is_empty()).then_some(host)
+        let host = *self.data.share_hosts.get(id)?;
+        let is_replaceable = spec.placement.on_partition == OnPartition::Replace;
+        (!is_replaceable && !self.local_shares(id, spec, host).is_empty()).then_some(host)
     }
 
     /// The [`Self::share_pin`] of a VM's target generation.
     pub fn target_share_pin(&self, id: &VmId) -> Option<NodeId> {
-        self.share_pin(id, self.target_spec(self.vms.get(id)?)?)
+        self.share_pin(id, self.target_spec_of(id)?)
     }
 
     /// A share of a directory inside the Nix store that no host lists. Listing it is rarely the fix, because its path

@@ -115,7 +115,7 @@ impl Trial {
 
     /// The snapshot, if the volumes may differ from it.
     pub(crate) fn needed_snapshot(&self) -> Option<&SnapshotName> {
-        self.snapshot().filter(|_| self.tried.is_some() || self.holds_vm())
+        if self.tried.is_some() || self.holds_vm() { self.snapshot() } else { None }
     }
 
     pub(crate) const fn holds_vm(&self) -> bool {

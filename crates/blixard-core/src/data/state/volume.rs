@@ -19,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Storage, VolumeKind};
-use blixard_model::{Backing, Definition, Epoch, NodeId, StorePath, VmId, VolumeName};
+use blixard_model::{Backing, Definition, Epoch, NodeId, StorePath, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::DataId;
+use super::{DataId, Image};
 use crate::model::{ClusterState, Departure, Node, Run, Unplaced, Usage, Vm};
 
 /// The local volumes of all VMs, including deleted ones.
@@ -82,6 +82,28 @@ impl HasBacking for Volume {
 }
 
 impl Volume {
+    /// The record of a local image that is kept, and has neither an identity nor measurements.
+    pub(crate) fn new(node: NodeId, image: Image, made: Creation) -> Self {
+        Self {
+            node,
+            instance: image.instance,
+            size_mib: image.size_mib,
+            image: image.image,
+            made,
+            disposition: VolumeDisposition::Keep,
+            rbd: None,
+            identity: None,
+            before_import: None,
+            measured_mib: None,
+            measured_files: None,
+            last_use: None,
+        }
+    }
+
+    pub(crate) fn to_image(&self) -> Image {
+        Image { image: self.image.clone(), size_mib: self.size_mib, instance: self.instance }
+    }
+
     /// The host whose disk has the image.
     pub fn stored_on(&self) -> Option<NodeId> {
         self.rbd.is_none().then_some(self.node)
@@ -152,6 +174,14 @@ impl ClusterState {
         self.volumes.get(vm).into_iter().flatten()
     }
 
+    pub(crate) fn volume_record(&self, vm: &VmId, name: &VolumeName) -> Option<&Volume> {
+        self.volumes.get(vm)?.get(name)
+    }
+
+    pub(crate) fn volume_record_mut(&mut self, vm: &VmId, name: &VolumeName) -> Option<&mut Volume> {
+        self.volumes.get_mut(vm)?.get_mut(name)
+    }
+
     /// Where the VM mounts its volumes, or where it did before it was deleted.
     pub(crate) fn mount_points(&self, vm: &VmId) -> BTreeMap<&VolumeName, &str> {
         if self.vms.contains_key(vm) {
@@ -211,20 +241,22 @@ impl ClusterState {
 
     /// The host that copies or deletes a volume. Any host with Ceph can do that for an RBD volume that no VM runs with.
     pub(crate) fn host_for(&self, id: &VmId, name: &VolumeName, volume: &Volume) -> NodeId {
+        if volume.rbd.is_none() || self.uses(id, name) {
+            return volume.node;
+        }
         let is_able = |node: &NodeId| {
             let host = self.nodes.get(node).filter(|host| host.departure == Departure::NotRequested);
             host.and_then(|host| host.session.as_ref()).is_some_and(|session| session.facts.has_ceph)
                 && self.data_host(id, *node).is_ok()
         };
-        let placed = self.vms.get(id).and_then(|vm| vm.run.host());
-        let others = placed.into_iter().chain([volume.node]).chain(self.nodes.keys().copied());
-        let is_free = volume.rbd.is_some() && !self.uses(id, name);
-        others.take_while(|_| is_free).find(is_able).unwrap_or(volume.node)
+        let mut candidates =
+            self.placed_on(id).into_iter().chain([volume.node]).chain(self.nodes.keys().copied());
+        candidates.find(is_able).unwrap_or(volume.node)
     }
 
     /// The name in Ceph of a new instance of a volume, if the VM's spec wants it there. Several clusters may share a pool.
     pub(crate) fn new_rbd_name(&self, id: &VmId, name: &VolumeName, instance: Epoch) -> Option<String> {
-        let spec = self.target_spec(self.vms.get(id)?)?;
+        let spec = self.target_spec_of(id)?;
         spec.volumes_of(VolumeKind::Rbd).find(|(wanted, _)| wanted == name)?;
         let [first, second, third, fourth, ..] = self.identity.map_or_default(|identity| identity.cluster.0);
         let cluster = u32::from_be_bytes([first, second, third, fourth]);
@@ -256,9 +288,9 @@ impl ClusterState {
     /// writes in flight to storage that does not fence.
     pub(crate) fn lost_writer(&self, vm: &Vm, spec: &Definition) -> Option<(NodeId, BTreeSet<VolumeName>)> {
         let Run::Unplaced { why: Unplaced::Lost { node } } = vm.run else { return None };
-        let open = |name: &VolumeName| !self.is_fenced_from(node, name);
+        let is_writable = |name: &VolumeName| !self.is_fenced_from(node, name);
         let volumes: BTreeSet<_> =
-            spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).filter(open).collect();
+            spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).filter(is_writable).collect();
         (!volumes.is_empty()).then_some((node, volumes))
     }
 
@@ -266,7 +298,7 @@ impl ClusterState {
     /// because the host was removed or excluded by a recovery, the other hosts' configuration decides.
     fn is_fenced_from(&self, lost: NodeId, name: &VolumeName) -> bool {
         let declared_by = |node: &Node| node.session.as_ref()?.facts.shared.get(name).copied();
-        if let Some(session) = self.nodes.get(&lost).and_then(|node| node.session.as_ref()) {
+        if let Some(session) = self.host_session(lost) {
             return session.facts.shared.get(name) == Some(&SharedStorage::Fenced);
         }
         let mut others = self.nodes.values().filter_map(declared_by).peekable();
@@ -294,21 +326,24 @@ impl ClusterState {
     /// Whether a host has all local volumes of a spec. If not, the VM must move to them, or be placed again so that
     /// they are created.
     pub fn has_volumes(&self, id: &VmId, spec: &Definition, host: NodeId) -> bool {
-        let there = |record: &Volume| {
+        let is_on_host = |record: &Volume| {
             record.stored_on().is_none_or(|node| node == host)
                 && record.disposition == VolumeDisposition::Keep
         };
-        self.managed_volumes(id, spec).all(|(_, _, record)| record.is_some_and(there))
+        self.managed_volumes(id, spec).all(|(_, _, record)| record.is_some_and(is_on_host))
     }
 
     /// Whether a placed VM uses this volume in its running or its target generation.
     pub fn uses(&self, id: &VmId, name: &VolumeName) -> bool {
         let Some(vm) = self.vms.get(id) else { return false };
-        let names = |spec: &Definition| spec.volume(name).is_some();
-        let running =
-            vm.run.generation().and_then(|number| self.specs.get(&vm.generations.get(&number)?.spec));
-        vm.run.host().is_some() && running.into_iter().chain(self.target_spec(vm)).any(names)
+        let declares = |spec: &Definition| spec.volume(name).is_some();
+        let running = self.spec_that_runs(vm);
+        vm.run.host().is_some() && running.into_iter().chain(self.target_spec(vm)).any(declares)
     }
+}
+
+pub(crate) fn volume_id(vm: &VmId, name: &VolumeName) -> VolumeId {
+    VolumeId { vm: vm.clone(), name: name.clone() }
 }
 
 /// The volumes of a spec that get a record.

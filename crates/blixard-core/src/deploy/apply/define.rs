@@ -12,7 +12,6 @@ use crate::model::{
     BootHistory, ClusterState, EventKind, Feature, FlakeIdentity, Generation, HealthHistory, Principal, Run,
     Unplaced, Vm, VmRollout,
 };
-use crate::rollout::rules::workloads_of;
 
 /// What a deployment says about one VM.
 pub(super) struct Declaration<'a> {
@@ -31,8 +30,7 @@ impl ClusterState {
         if !self.has(Feature::SettingsHistory) {
             return BTreeSet::new();
         }
-        let mut workloads =
-            workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
+        let mut workloads = deploy.workloads();
         workloads.retain(|id, workload| {
             self.vms.get(id).is_some_and(|vm| {
                 !self.flake_of(deploy).matches(vm.flake())
@@ -48,8 +46,7 @@ impl ClusterState {
         deploy: &'a Deploy,
         departing: &BTreeSet<&VmId>,
     ) -> Vec<Declaration<'a>> {
-        let workloads =
-            workloads_of(deploy.vms.iter().map(|definition| &definition.vm), &deploy.rollout.settings);
+        let workloads = deploy.workloads();
         let mut declarations = Vec::with_capacity(deploy.vms.len());
         for alike in deploy.vms.chunk_by(|first, next| {
             first.spec == next.spec && workloads.get(&first.vm) == workloads.get(&next.vm)
@@ -108,17 +105,11 @@ impl ClusterState {
             secrets_at: self.next_generation(id).map_or_default(|next| next.secrets_at),
         };
         let has_moved = self.register_vm(deploy, id, context);
-        let target = self
-            .vms
-            .get(id)
-            .filter(|vm| vm.target_generation().is_some_and(|target| satisfies(id, target, &generation)));
-        let number = if let Some(number) = target.map(|vm| vm.target) {
-            self.keep_target(
-                declaration,
-                &generation,
-                has_moved || deploy.take_over == TakeOver::Allow,
-                context,
-            );
+        let is_current =
+            |vm: &&Vm| vm.target_generation().is_some_and(|target| satisfies(id, target, &generation));
+        let number = if let Some(number) = self.vms.get(id).filter(is_current).map(|vm| vm.target) {
+            let is_taken_over = has_moved || deploy.take_over == TakeOver::Allow;
+            self.keep_target(declaration, &generation, is_taken_over, context);
             if !declaration.departs {
                 change = VmChange::Unchanged;
             }

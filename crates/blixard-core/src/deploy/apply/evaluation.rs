@@ -30,7 +30,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Outcome {
         let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
-        let name = remember.name.clone().filter(|_| self.has(Feature::FlakeName));
+        let name = if self.has(Feature::FlakeName) { remember.name.clone() } else { None };
         bytes += name.as_ref().map_or(0, |name| name.as_str().len());
         let (mut vms, mut on_failure) = (remember.vms.clone(), remember.on_failure);
         if !self.has(Feature::Rollouts) {

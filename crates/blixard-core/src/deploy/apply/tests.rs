@@ -7,7 +7,7 @@ use std::assert_matches;
 
 use blixard_model::{GenerationNumber, NodeId, Revision};
 
-use crate::apply::tests::scene;
+use crate::apply::tests::{deploy_of, scene};
 use crate::fixture::{Cluster, definition, deploy, facts, place, report, running, session, spec, vm};
 use crate::model::command::{Command, Deploy, DeployedVm, Outcome, VmChange};
 use crate::model::rejection::Rejection;
@@ -23,8 +23,8 @@ fn change(cluster: &mut Cluster, runner: &str, memory_mib: u64) -> (VmChange, u6
     match cluster.deploy("web", runner, spec(memory_mib)) {
         Outcome::Deployed { vms, revision } => {
             assert_eq!(revision, Revision(cluster.index));
-            let [one] = vms.as_slice() else { panic!("{vms:?}") };
-            (one.change, one.generation.0)
+            let [deployed] = vms.as_slice() else { panic!("{vms:?}") };
+            (deployed.change, deployed.generation.0)
         }
         other => panic!("{other:?}"),
     }
@@ -173,7 +173,7 @@ fn overcommitted_host_accepts_deployment_without_growth() {
 #[test]
 fn concurrent_deployment_is_not_overwritten() {
     let base_revision = |runner: &str, revision| {
-        let Command::Deploy(deploy) = deploy(vec![definition("web", runner, spec(100))]) else { panic!() };
+        let deploy = deploy_of(vec![definition("web", runner, spec(100))]);
         Command::Deploy(Deploy { base_revision: Some(Revision(revision)), ..deploy })
     };
     let mut cluster = Cluster::with_hosts(&[]);

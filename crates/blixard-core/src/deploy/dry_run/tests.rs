@@ -4,9 +4,10 @@ use blixard_model::Revision;
 use blixard_model::definition::RunnerFacts;
 
 use super::*;
+use crate::apply::tests::deploy_of;
 use crate::deploy::tests::validated;
 use crate::fixture::{
-    Cluster, SOURCE, definition, delete, deploy, desired, place, report, running, spec, starting, vm,
+    Cluster, SOURCE, definition, delete, desired, place, report, running, spec, starting, vm,
 };
 use crate::model::{Files, HealthStatus, SourceId};
 
@@ -22,27 +23,18 @@ fn without(
 ) -> Result<Vec<VmPreview>, Rejection> {
     let before = cluster.state.clone();
     let source: SourceId = source.parse().unwrap();
-    let seen = preview(
-        &cluster.state,
-        &source,
-        DryRunOptions {
-            take_over: TakeOver::Refuse,
-            removed,
-            rollout: &crate::model::command::DeployRollout::default(),
-        },
-        vms,
-        UnixMillis(0),
-    );
+    let options = DryRunOptions { take_over: TakeOver::Refuse, removed, rollout: &DeployRollout::default() };
+    let previews = preview(&cluster.state, &source, options, vms, UnixMillis(0));
     assert_eq!(cluster.state, before);
-    seen
+    previews
 }
 
 /// Compares one line per VM.
 #[track_caller]
 fn check(cluster: &Cluster, vms: Vec<ValidatedVm>, expected: &[&str]) {
-    let line = |seen: VmPreview| {
-        let before = seen.before.map_or("-".to_owned(), |number| number.to_string());
-        format!("{} {:?} {before}>{} {:?}", seen.vm, seen.change, seen.after, seen.action)
+    let line = |VmPreview { vm, change, before, after, action, .. }| {
+        let before = before.map_or("-".to_owned(), |number| number.to_string());
+        format!("{vm} {change:?} {before}>{after} {action:?}")
     };
     let lines: Vec<String> = previewed(cluster, SOURCE, vms).unwrap().into_iter().map(line).collect();
     assert_eq!(lines, expected);
@@ -92,10 +84,10 @@ fn pruned_vm_frees_capacity() {
 #[test]
 fn new_vm_is_placed_or_waits_with_reason() {
     let vms = vec![validated("db", "a", spec(500)), validated("huge", "a", spec(5000))];
-    let seen = previewed(&with_web(), SOURCE, vms).unwrap();
-    assert_eq!((seen[0].before, seen[0].change), (None, VmChange::Added));
-    assert_eq!(seen[0].action, PlannedAction::Placed(NodeId(1)));
-    let PlannedAction::Waits(Some(waiting)) = &seen[1].action else { panic!("{seen:?}") };
+    let previews = previewed(&with_web(), SOURCE, vms).unwrap();
+    assert_eq!((previews[0].before, previews[0].change), (None, VmChange::Added));
+    assert_eq!(previews[0].action, PlannedAction::Placed(NodeId(1)));
+    let PlannedAction::Waits(Some(waiting)) = &previews[1].action else { panic!("{previews:?}") };
     assert!(waiting.to_string().contains("needs 5000 MiB of memory"), "{waiting}");
 }
 
@@ -141,9 +133,8 @@ fn same_path_on_another_node_is_another_flake() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.by = user(1);
     cluster.deploy("db", "a", spec(100));
-    let Command::Deploy(mut of_path) = deploy(vec![definition("web", "a", spec(100))]) else { panic!() };
-    of_path.source = local.clone();
-    cluster.ok(Command::Deploy(of_path));
+    let web = deploy_of(vec![definition("web", "a", spec(100))]);
+    cluster.ok(Command::Deploy(Deploy { source: local.clone(), ..web }));
     let left = |source: &SourceId, by| names_left(&cluster, (source, by), &BTreeSet::new());
     assert_eq!(left(&local, user(1)), [vm("web")]);
     assert_eq!(left(&local, user(2)), []);
@@ -167,7 +158,7 @@ fn take_over_of_local_flake_works_without_changes() {
     let user = |node: u64| Some(Principal::User { node: NodeId(node), uid: 0 });
     let local: SourceId = "git+file:///etc/nixos".parse().unwrap();
     let deployed = |source: &SourceId, take_over| {
-        let Command::Deploy(web) = deploy(vec![definition("web", "a", spec(100))]) else { panic!() };
+        let web = deploy_of(vec![definition("web", "a", spec(100))]);
         Command::Deploy(Deploy { source: source.clone(), take_over, ..web })
     };
     let replaced = |cluster: &Cluster, by| {

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cluster::state::version::StateMachineVersion;
+use crate::deploy::tests::evaluated_vm;
 use crate::deploy::{replicas, validate};
-use crate::fixture::{Cluster, SYSTEM, facts, session, store_path};
+use crate::fixture::{Cluster, facts, session};
 use crate::model::NodeFacts;
-use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
 const ABBREVIATIONS: [(&str, &str); 5] = [
     ("$NETWORK", r#""identity": {}, "network": {}"#),
@@ -37,15 +37,7 @@ pub(crate) fn examples() -> Vec<Example> {
 }
 
 fn admitted(written: &Value) -> Vec<ValidatedVm> {
-    let evaluated = EvaluatedVm {
-        output: FlakeOutput::Microvms,
-        attribute: "web".to_owned(),
-        drv: store_path("web.drv"),
-        out: store_path("web"),
-        system: SYSTEM.to_owned(),
-        spec: written.clone(),
-    };
-    validate::admit(vec![evaluated]).unwrap()
+    validate::admit(vec![evaluated_vm("web", "web", written.clone())]).unwrap()
 }
 
 /// The definition that a builder's command stores.
@@ -126,13 +118,8 @@ fn lacking(
     if let Some(child) = node.get("items").or(node.get("additionalProperties")) {
         let items = values.iter().filter_map(|value| value.as_array()).flatten();
         let entries = values.iter().filter_map(|value| value.as_object()).flat_map(serde_json::Map::values);
-        found.extend(lacking(
-            root,
-            child,
-            &format!("{path}.*"),
-            &items.chain(entries).collect::<Vec<_>>(),
-            None,
-        ));
+        let children: Vec<_> = items.chain(entries).collect();
+        found.extend(lacking(root, child, &format!("{path}.*"), &children, None));
     }
     found
 }

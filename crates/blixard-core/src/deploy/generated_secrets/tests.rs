@@ -1,12 +1,10 @@
-use std::sync::Arc;
-
 use blixard_model::{ClusterId, Definition, Sha256Hash};
 use serde_json::json;
 
 use super::*;
-use crate::fixture::{Cluster, delete, place, policy, store_path, vm};
+use crate::deploy::tests::parsed;
+use crate::fixture::{Cluster, delete, place, policy, vm};
 use crate::model::command::{Command, Outcome, SecretCommand, ValueCommand};
-use crate::time::UnixMillis;
 
 const KEY: Sha256Hash = Sha256Hash([1; 32]);
 
@@ -27,14 +25,7 @@ fn app_with(secrets: &[&str], generated: &serde_json::Value) -> ValidatedVm {
         "secrets": secrets, "generatedSecrets": generated,
     }))
     .unwrap();
-    ValidatedVm {
-        vm: vm("app"),
-        drv: store_path("app.drv"),
-        out: store_path("app"),
-        system: "x86_64-linux".to_owned(),
-        spec: definition.spec(),
-        definition: Arc::new(definition),
-    }
+    parsed("app", "app", definition)
 }
 
 fn app(is_replaceable: bool) -> ValidatedVm {

@@ -6,6 +6,7 @@ use blixard_model::Epoch;
 use blixard_model::definition::OnPartition;
 
 use super::*;
+use crate::apply::tests::no_answer;
 use crate::fixture::{
     Cluster, back, definition, delete, deploy, desired, failed, lost, place, report, running, spec, starting,
     vm,
@@ -15,8 +16,8 @@ use crate::model::{Desired, VmReport};
 use crate::scheduler::plan;
 use crate::time::UnixMillis;
 
-fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "no answer".into() }
+fn reported(status: VmReport) -> [Command; 2] {
+    [place("web", 1, 1), report(1, "web", 1, status)]
 }
 
 /// Applies `before`, deploys generation 2 of `web`, applies `after`, and checks the stage.
@@ -41,39 +42,39 @@ fn check(before: &[Command], after: &[Command], expected: &Stage, ends: bool, go
 fn unplaced_vm_passes_through_every_stage() {
     let node = NodeId(1);
     let placed = place("web", 1, 1);
-    let said = |said| [place("web", 1, 1), report(1, "web", 1, said)];
+
     check(&[], &[], &Stage::Placing(None), false, false);
     check(&[], &[placed], &Stage::Starting(node), false, false);
-    check(&[], &said(starting(2)), &Stage::Starting(node), false, false);
-    check(&[], &said(running(2, HealthStatus::Pending)), &Stage::Checking(node), false, false);
-    check(&[], &said(running(2, HealthStatus::Healthy)), &Stage::Healthy(node), true, true);
-    check(&[], &said(running(2, unhealthy())), &Stage::Failed("no answer".into()), true, false);
+    check(&[], &reported(starting(2)), &Stage::Starting(node), false, false);
+    check(&[], &reported(running(2, HealthStatus::Pending)), &Stage::Checking(node), false, false);
+    check(&[], &reported(running(2, HealthStatus::Healthy)), &Stage::Healthy(node), true, true);
+    check(&[], &reported(running(2, no_answer())), &Stage::Failed("no answer".into()), true, false);
     let retried = Stage::Failed("boom (attempt 1 of 5, next in 10s)".into());
-    check(&[], &said(failed(2, "boom")), &retried, true, false);
-    check(&[], &said(VmReport::Stopped), &Stage::Placing(None), false, false);
+    check(&[], &reported(failed(2, "boom")), &retried, true, false);
+    check(&[], &reported(VmReport::Stopped), &Stage::Placing(None), false, false);
 }
 
 #[test]
 fn reports_about_previous_generation_are_ignored() {
     let node = NodeId(1);
-    let was = |said| [place("web", 1, 1), report(1, "web", 1, said)];
-    check(&was(starting(1)), &[], &Stage::Starting(node), false, false);
-    for old in [running(1, HealthStatus::Healthy), running(1, unhealthy())] {
-        check(&was(old.clone()), &[], &Stage::Starting(node), false, false);
-        check(&[], &was(old), &Stage::Starting(node), false, false);
+
+    check(&reported(starting(1)), &[], &Stage::Starting(node), false, false);
+    for old in [running(1, HealthStatus::Healthy), running(1, no_answer())] {
+        check(&reported(old.clone()), &[], &Stage::Starting(node), false, false);
+        check(&[], &reported(old), &Stage::Starting(node), false, false);
     }
     let ready = |last_error: Option<&str>| {
         let last_error = last_error.map(str::to_owned);
         report(1, "web", 1, VmReport::Preparing { generation: GenerationNumber(2), last_error })
     };
-    let runs = was(running(1, HealthStatus::Healthy));
+    let runs = reported(running(1, HealthStatus::Healthy));
     check(&runs, &[ready(None)], &Stage::Fetching(node), false, false);
-    let told = "generation 1 is still running: n2 is away; its host keeps retrying".to_owned();
-    check(&runs, &[ready(None), ready(Some("n2 is away"))], &Stage::Failed(told), true, false);
+    let reason = "generation 1 is still running: n2 is away; its host keeps retrying".to_owned();
+    check(&runs, &[ready(None), ready(Some("n2 is away"))], &Stage::Failed(reason), true, false);
     let tried = [ready(Some("n2 is away")), report(1, "web", 1, starting(2))];
     check(&runs, &tried, &Stage::Starting(node), false, false);
-    check(&was(failed(1, "boom")), &[], &Stage::Placing(None), false, false);
-    check(&[], &was(failed(1, "boom")), &Stage::Placing(None), false, false);
+    check(&reported(failed(1, "boom")), &[], &Stage::Placing(None), false, false);
+    check(&[], &reported(failed(1, "boom")), &Stage::Placing(None), false, false);
 }
 
 #[test]
@@ -108,16 +109,14 @@ fn deployment_fails_when_keep_vm_is_on_lost_host() {
     let mut keeps = spec(100);
     keeps.placement.on_partition = OnPartition::Keep;
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("web", "a", keeps.clone());
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, keeps.clone());
     cluster.ok(lost(1));
     let Outcome::Deployed { vms, .. } = cluster.deploy("web", "b", keeps) else { panic!() };
     let [(_, stage)] = &stages(&cluster.state, &vms, &[].into(), &[].into())[..] else { panic!() };
-    let Stage::Failed(told) = stage else { panic!("{stage:?}") };
+    let Stage::Failed(reason) = stage else { panic!("{stage:?}") };
     assert!(
-        told.contains("its host n1 is lost") && told.contains("`blixard node lost n1 --confirm`"),
-        "{told}"
+        reason.contains("its host n1 is lost") && reason.contains("`blixard node lost n1 --confirm`"),
+        "{reason}"
     );
     cluster.ok(back(1));
     assert_eq!(stages(&cluster.state, &vms, &[].into(), &[].into())[0].1, Stage::Starting(NodeId(1)));

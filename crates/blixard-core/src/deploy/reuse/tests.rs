@@ -35,11 +35,8 @@ fn checked(used: &[&str], second: Result<Printed, Obstacle>) -> Results {
     let used = used.iter().map(|name| (*name).to_owned()).collect();
     let mut results = Results::default();
     results.add_exact(key("a"), printed("1"));
-    results.add_traced(
-        key("a"),
-        Reads::new(&source("a"), &tree("1", ""), &["web.nix".to_owned()].into(), &used),
-        second,
-    );
+    let reads = Reads::new(&source("a"), &tree("1", ""), &["web.nix".to_owned()].into(), &used);
+    results.add_traced(key("a"), reads, second);
     results
 }
 
@@ -54,14 +51,11 @@ fn result_is_reused_until_something_that_it_read_changes() {
     assert_eq!(miss(&results, &next, &tree("2", "")), Some(Miss::File("web.nix".to_owned())));
     assert_eq!(miss(&results, &next, &Tree { layout: hash("other"), ..same.clone() }), Some(Miss::Layout));
     assert_eq!(miss(&results, &in_other_git_state(&next).unwrap(), &same), Some(Miss::GitState));
-    assert_eq!(
-        miss(&results, &LockedSource { subdir: "sub".to_owned(), ..next.clone() }, &same),
-        Some(Miss::Lock)
-    );
-    assert_eq!(
-        miss(&results, &LockedSource { lock: Some(next.path.clone()), ..next.clone() }, &same),
-        Some(Miss::Lock)
-    );
+    let subdir = LockedSource { subdir: "sub".to_owned(), ..next.clone() };
+    let lock = LockedSource { lock: Some(next.path.clone()), ..next.clone() };
+    for source in [subdir, lock] {
+        assert_eq!(miss(&results, &source, &same), Some(Miss::Lock));
+    }
     assert_eq!(results.reusable(&next, || None), Err(Miss::Unreadable));
 }
 

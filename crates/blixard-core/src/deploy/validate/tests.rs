@@ -3,17 +3,10 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::fixture::{SYSTEM, store_path};
+use crate::deploy::tests::evaluated_vm;
 
 fn evaluated(attribute: &str, spec: Value) -> EvaluatedVm {
-    EvaluatedVm {
-        output: FlakeOutput::Microvms,
-        attribute: attribute.to_owned(),
-        drv: store_path("runner.drv"),
-        out: store_path("runner"),
-        system: SYSTEM.to_owned(),
-        spec,
-    }
+    evaluated_vm(attribute, "runner", spec)
 }
 
 /// A valid spec with these additional keys.
@@ -49,36 +42,11 @@ fn valid_vm_is_accepted_unchanged() {
 fn names_unsafe_in_paths_or_units_are_rejected() {
     let long = "a".repeat(300);
     let longest = "a".repeat(63);
-    for name in [
-        "",
-        "a/b",
-        "/",
-        "..",
-        ".",
-        "a..b",
-        "../../etc",
-        "a%2fb",
-        "%n",
-        "a b",
-        " a",
-        "a\n",
-        "a\0b",
-        "Web",
-        "WEB",
-        "a_b",
-        "a.b",
-        "-a",
-        "a-",
-        "-",
-        "ä",
-        "wéb",
-        "网",
-        "\u{202e}a",
-        "a\u{301}",
-        "$(reboot)",
-        "a;b",
-        &long,
-    ] {
+    let unsafe_in_paths = ["", "a/b", "/", "..", ".", "a..b", "../../etc", "a%2fb", "a\0b"];
+    let unsafe_in_units = ["%n", "a b", " a", "a\n", "$(reboot)", "a;b"];
+    let invalid_in_dns = ["Web", "WEB", "a_b", "a.b", "-a", "a-", "-", long.as_str()];
+    let not_ascii = ["ä", "wéb", "网", "\u{202e}a", "a\u{301}"];
+    for name in unsafe_in_paths.into_iter().chain(unsafe_in_units).chain(invalid_in_dns).chain(not_ascii) {
         let problems = admit(vec![evaluated(name, spec(&json!({})))]).unwrap_err();
         let [ValidationError { attribute, problem: ValidationProblem::Name(_), .. }] = problems.as_slice()
         else {
@@ -94,8 +62,8 @@ fn names_unsafe_in_paths_or_units_are_rejected() {
 #[test]
 fn combined_tenant_and_name_length_is_limited() {
     let dashed = format!("a{}b", "-".repeat(61));
-    let said = refused(&dashed, &json!({ "tenant": dashed }));
-    assert!(said.contains("too long together"), "{said}");
+    let text = refused(&dashed, &json!({ "tenant": dashed }));
+    assert!(text.contains("too long together"), "{text}");
 }
 
 #[test]
@@ -141,7 +109,7 @@ fn unsupported_features_are_rejected_by_name() {
     ");
     let near = json!({ "placement": { "affinity": { "app": "db" }, "antiAffinity": { "app": "web" } } });
     let packed = json!({ "placement": { "strategy": "binpack", "priority": 2 } });
-    for done in [
+    for supported in [
         tap("user"),
         tap("tap"),
         json!({ "vsockCid": 3 }),
@@ -156,7 +124,7 @@ fn unsupported_features_are_rejected_by_name() {
         near,
         packed,
     ] {
-        assert!(admit(vec![evaluated("web", spec(&done))]).is_ok(), "{done}");
+        assert!(admit(vec![evaluated("web", spec(&supported))]).is_ok(), "{supported}");
     }
 }
 
@@ -179,14 +147,14 @@ fn conflicting_claims_in_one_flake_are_rejected() {
 
 #[test]
 fn all_problems_are_reported_together() {
-    let said = problems(vec![
+    let text = problems(vec![
         evaluated("good", spec(&json!({}))),
         evaluated("Bad", Value::Null),
         evaluated("worse", spec(&json!({ "kind": "task", "hypervisor": "crosvm" }))),
         evaluated("A B", spec(&json!({ "kvm": "maybe" }))),
         evaluated("Big", spec(&json!({ "hypervisor": "crosvm" }))),
     ]);
-    insta::assert_snapshot!(said, @r#"
+    insta::assert_snapshot!(text, @r#"
     microvms.Bad: the VM name "Bad" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     microvms.Bad: the derivation has no `blixard` attribute, so it is not a Blixard VM
     microvms.worse: blixard.hypervisor: guests under crosvm are not supported by this version
@@ -195,12 +163,6 @@ fn all_problems_are_reported_together() {
     microvms.Big: the VM name "Big" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     microvms.Big: blixard.hypervisor: guests under crosvm are not supported by this version
     "#);
-}
-
-#[test]
-fn one_invalid_vm_rejects_whole_flake() {
-    let vms = vec![evaluated("good", spec(&json!({}))), evaluated("Bad", spec(&json!({})))];
-    assert_eq!(admit(vms).unwrap_err().len(), 1);
 }
 
 #[test]

@@ -6,7 +6,8 @@ use blixard_model::{NodeId, Revision};
 use serde_json::json;
 
 use crate::access::state::Policy;
-use crate::fixture::{Cluster, definition, deploy, place, policy, report, running, spec, starting, vm};
+use crate::apply::tests::deploy_of;
+use crate::fixture::{Cluster, definition, place, policy, report, running, spec, starting, vm};
 use crate::gitops::state::{AttemptFailure, AttemptStage, CommitId, Tracker};
 use crate::model::command::{
     AutomationCommand, Command, GitopsControl, GitopsReport, GitopsRound, RolloutCommand,
@@ -53,25 +54,17 @@ fn poll(cluster: &Cluster, report: GitopsReport) -> Command {
 
 fn accept(cluster: &Cluster, digit: &str) -> Command {
     let serves = tracker(cluster).requests.last;
-    poll(
-        cluster,
-        GitopsReport::Accepted {
-            serves,
-            commit: commit(digit),
-            subject: String::new(),
-            builder: NodeId(1),
-            warning: None,
-        },
-    )
+    let commit = commit(digit);
+    let accepted =
+        GitopsReport::Accepted { serves, commit, subject: String::new(), builder: NodeId(1), warning: None };
+    poll(cluster, accepted)
 }
 
 /// The deployment of the attempt in progress.
 fn built(cluster: &Cluster, runner: &str) -> Command {
-    let Command::Deploy(mut deploy) = deploy(vec![definition("shop/web", runner, spec(100))]) else {
-        unreachable!()
-    };
-    (deploy.source, deploy.rollout.gitops) =
-        (tracker(cluster).policy.location().unwrap(), Some(round(cluster)));
+    let mut deploy = deploy_of(vec![definition("shop/web", runner, spec(100))]);
+    deploy.source = tracker(cluster).policy.location().unwrap();
+    deploy.rollout.gitops = Some(round(cluster));
     Command::Deploy(deploy)
 }
 

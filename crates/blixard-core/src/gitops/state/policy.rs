@@ -162,31 +162,20 @@ impl GitopsPolicy {
         let are_keys =
             |keys: &[String]| keys.len() <= KEYS_MAX && keys.iter().all(|key| public_key(key).is_some());
         let keys = "expected up to 256 public SSH keys, one per entry, such as `ssh-ed25519 AAAA…`";
-        let problems = [
-            (
-                !is_relative_path(&self.branch) || has_hidden_name(&self.branch),
-                "branch",
-                "expected the name of a branch, such as main",
-            ),
-            (
-                !self.directory.is_empty() && !is_relative_path(&self.directory),
-                "directory",
-                "expected a directory in the repository, such as nix/vms",
-            ),
-            (
-                is_ssh && self.credential_secret.is_none(),
-                "credentialSecret",
-                "name the secret with the private SSH key",
-            ),
-            (
-                is_ssh && self.known_hosts.is_empty(),
-                "knownHosts",
-                "list the server's public key; `ssh-keyscan HOST` prints it",
-            ),
-            (!is_ssh && !self.known_hosts.is_empty(), "knownHosts", "only SSH has host keys"),
-            (!are_keys(&self.known_hosts), "knownHosts", keys),
-            (!are_keys(&self.signers), "signers", keys),
-        ];
-        problems.into_iter().find(|(applies, ..)| *applies).map(|(_, key, problem)| (key, problem))
+        if !is_relative_path(&self.branch) || has_hidden_name(&self.branch) {
+            Some(("branch", "expected the name of a branch, such as main"))
+        } else if !self.directory.is_empty() && !is_relative_path(&self.directory) {
+            Some(("directory", "expected a directory in the repository, such as nix/vms"))
+        } else if is_ssh && self.credential_secret.is_none() {
+            Some(("credentialSecret", "name the secret with the private SSH key"))
+        } else if is_ssh && self.known_hosts.is_empty() {
+            Some(("knownHosts", "list the server's public key; `ssh-keyscan HOST` prints it"))
+        } else if !is_ssh && !self.known_hosts.is_empty() {
+            Some(("knownHosts", "only SSH has host keys"))
+        } else if !are_keys(&self.known_hosts) {
+            Some(("knownHosts", keys))
+        } else {
+            (!are_keys(&self.signers)).then_some(("signers", keys))
+        }
     }
 }

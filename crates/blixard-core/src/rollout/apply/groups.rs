@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use blixard_model::{Definition, VmId};
 
 use super::ApplyContext;
-use crate::model::command::{Deploy, TakeOver};
+use crate::deploy::apply::check_flake;
+use crate::model::command::Deploy;
 use crate::model::rejection::{AccessRejection, Rejection, RolloutRejection};
 use crate::model::{ClusterState, Deletion, EventKind, Feature, Files, RolloutChange, Vm};
-use crate::rollout::rules::{Settings, workloads_of};
+use crate::rollout::rules::{Settings, specs_by_id, workloads_of};
 
 impl ClusterState {
     /// Like [`Self::check_tenant_limits`], but without the VMs that the deployment removes by scaling.
@@ -36,11 +37,8 @@ impl ClusterState {
         if settings.is_empty() && self.rollouts.settings.is_empty() {
             return Ok(None);
         }
-        self.check_order(
-            &deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect(),
-            settings,
-        )?;
-        let workloads = workloads_of(deploy.vms.iter().map(|definition| &definition.vm), settings);
+        self.check_order(&specs_by_id(&deploy.vms), settings)?;
+        let workloads = deploy.workloads();
         let is_retiring = |id: &VmId| self.vms.get(id).is_some_and(Vm::is_retiring);
         let mut surplus = self.surplus_of(&workloads);
         surplus.retain(|id| !is_retiring(id));
@@ -74,18 +72,11 @@ impl ClusterState {
 
     fn check_removal(&self, id: &VmId, deploy: &Deploy) -> Result<(), Rejection> {
         let Some(vm) = self.vms.get(id) else { return Ok(()) };
-        let flake = self.flake_of(deploy);
-        if !flake.matches(vm.flake()) && deploy.take_over == TakeOver::Refuse {
-            let (owner, source_id) = (vm.flake().label(), flake.label());
-            return Err(Rejection::OtherSource { vm: id.clone(), owner, source_id });
-        }
+        check_flake(id, vm, self.flake_of(deploy), deploy.take_over)?;
         self.check_seen(id, deploy.base_revision)?;
         self.check_no_lost_writer(id)?;
-        let stays_group = deploy
-            .rollout
-            .settings
-            .get(self.workload_of(id))
-            .is_some_and(|settings| settings.replicas.is_some());
+        let settings = deploy.rollout.settings.get(self.workload_of(id));
+        let stays_group = settings.is_some_and(|settings| settings.replicas.is_some());
         let is_renamed = vm.rollout.group.is_none() || !stays_group;
         if is_renamed && self.volumes_of(id).next().is_some() {
             return Err(RolloutRejection::RenamesVolume { vm: id.clone() }.into());

@@ -48,7 +48,7 @@ impl ClusterState {
             }
         }
         if !is_open {
-            handover.successors.retain(|id| self.still_takes_turns(old, id, &before));
+            handover.successors.retain(|id| self.is_still_exclusive(old, id, &before));
         }
         self.store_handover(old, handover, context);
         self.rollouts.handovers.get(old) != Some(&before)
@@ -77,7 +77,7 @@ impl ClusterState {
     }
 
     /// Whether a successor must still be kept from running beside the old VM, once the handover has ended.
-    fn still_takes_turns(&self, old: &VmId, id: &VmId, handover: &Handover) -> bool {
+    fn is_still_exclusive(&self, old: &VmId, id: &VmId, handover: &Handover) -> bool {
         let Some(vm) = self.vms.get(id) else { return false };
         let mut specs = self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm));
         handover.heir.as_ref() == Some(id) || specs.any(|spec| self.excludes(old, spec))
@@ -94,7 +94,7 @@ impl ClusterState {
         let is_used = |id| self.is_placed(id) && (handover.is_exclusive || *id == heir);
         if is_used(from)
             || is_used(to)
-            || !self.make_idle(from, context)
+            || !self.prepare_rename(from, context)
             || self.data.operations.contains_key(to)
         {
             return;
@@ -103,15 +103,11 @@ impl ClusterState {
         self.pass_data(from, to, context);
         handover.has_passed = !handover.has_passed;
         let next = if handover.has_passed {
-            let is_wanted =
-                self.data.protected.get(to).is_some_and(|protected| protected.settings.has_trials());
-            is_wanted.then_some(Trial::new(GenerationNumber(0), TrialStage::Capturing))
+            self.data.has_trials(to).then_some(Trial::new(GenerationNumber(0), TrialStage::Capturing))
         } else {
             let target = self.vms.get(to).map_or(GenerationNumber(0), |vm| vm.target);
-            trial
-                .as_ref()
-                .and_then(Trial::needed_snapshot)
-                .map(|name| Trial::new(target, TrialStage::Reverting(name.clone())))
+            let snapshot = trial.as_ref().and_then(Trial::needed_snapshot);
+            snapshot.map(|name| Trial::new(target, TrialStage::Reverting(name.clone())))
         };
         self.data.trials.extend(next.map(|trial| (to.clone(), trial)));
     }
@@ -160,9 +156,10 @@ impl ClusterState {
     /// Completes the handovers at once. Only for the copy of the state on which a dry run works.
     pub(crate) fn skip_handovers(&mut self) {
         for (old, handover) in std::mem::take(&mut self.rollouts.handovers) {
-            let Some(heir) = handover.heir.filter(|_| handover.stage != HandoverStage::Reverted) else {
+            if handover.is_reverted() {
                 continue;
-            };
+            }
+            let Some(heir) = handover.heir else { continue };
             self.vms.remove(&old);
             self.data.operations.remove(&heir);
             if let Some(volumes) = self.volumes.remove(&old) {

@@ -13,7 +13,7 @@ use crate::model::{
     ClusterState, Deletion, Desired, Feature, Files, FlakeIdentity, Handover, HandoverStage, HealthHistory,
     Vm,
 };
-use crate::rollout::rules::workloads_of;
+use crate::rollout::rules::{specs_by_id, workloads_of};
 use crate::rules::refuse_first;
 use crate::time::UnixMillis;
 
@@ -35,7 +35,7 @@ impl ClusterState {
             self.check_seen(id, deploy.base_revision).is_ok() && self.check_deployer([id], context.by).is_ok()
         });
         rollout.data.renames.values().try_for_each(|old| self.check_seen(old, deploy.base_revision))?;
-        let defined = deploy.vms.iter().map(|definition| (&definition.vm, &definition.spec)).collect();
+        let defined = specs_by_id(&deploy.vms);
         let mut then = self.clone();
         refuse_first(then.record_outgoing(&defined, &rollout, flake, context)).map(|()| Some(then))
     }
@@ -61,13 +61,7 @@ impl ClusterState {
         rollout: &DeployRollout,
         flake: FlakeIdentity<'_>,
     ) -> Vec<Rejection> {
-        let context = ApplyContext {
-            revision: self.applied.revision(),
-            term: self.applied.term,
-            at: UnixMillis(0),
-            by: None,
-        };
-        self.record_outgoing(defined, rollout, flake, context)
+        self.record_outgoing(defined, rollout, flake, self.latest_context(UnixMillis(0)))
     }
 
     fn changes_outgoing(&self, data: &DeployData) -> bool {
@@ -94,31 +88,27 @@ impl ClusterState {
         for (new, old) in &data.renames {
             if defined.contains_key(old) || !defined.contains_key(new) {
                 refused.push(RenameObstacle::StillDeclared.between(old, new));
-                continue;
-            }
-            if let Err(reason) = self.check_rename(old, new, flake) {
+            } else if let Err(reason) = self.check_rename(old, new, flake) {
                 refused.push(reason);
-                continue;
+            } else {
+                self.begin_rename(old, new);
             }
-            self.begin_rename(old, new);
         }
         let number = self.next_deployment();
         for old in data.pruned.iter().filter(|id| !defined.contains_key(id)) {
-            let is_own = self
-                .vms
-                .get(old)
-                .is_some_and(|vm| vm.deletion == Deletion::Keep && flake.matches(vm.flake()));
+            let vm = self.vms.get(old);
+            let is_of_flake = vm.is_some_and(|vm| vm.deletion == Deletion::Keep && flake.matches(vm.flake()));
             // Pruning only the new VM of a rename in progress would bring the old one back.
             let heir = self.rollouts.handovers.get(old).and_then(|handover| handover.heir.as_ref());
-            if is_own
+            if is_of_flake
                 && heir.is_none_or(|heir| self.has(Feature::SettingsHistory) && !defined.contains_key(heir))
             {
                 let pruner = self.rollouts.pruned.entry(old.clone()).or_insert(number);
                 // An earlier deployment will not prune the VM if it has failed, or if it waits for a VM that is now removed.
-                let is_in_doubt = self.rollouts.deployments.get(pruner).is_some_and(|record| {
+                let may_not_prune = self.rollouts.deployments.get(pruner).is_some_and(|record| {
                     record.failure.is_some() || record.steps.keys().any(|id| !defined.contains_key(id))
                 });
-                if is_in_doubt && self.machine_version.has(Feature::SettingsHistory) {
+                if may_not_prune && self.machine_version.has(Feature::SettingsHistory) {
                     *pruner = number;
                 }
             }
@@ -131,7 +121,7 @@ impl ClusterState {
                 if is_changed
                     && self.is_outgoing(old)
                     && self.excludes(old, spec)
-                    && !self.take_turns(old, new)
+                    && !self.are_exclusive(old, new)
                 {
                     self.stop_for(old, new);
                 }
@@ -148,7 +138,7 @@ impl ClusterState {
     }
 
     pub(super) fn begin_rename(&mut self, old: &VmId, new: &VmId) {
-        let spec = self.vms.get(old).and_then(|vm| self.target_spec(vm));
+        let spec = self.target_spec_of(old);
         let is_exclusive = self.volumes.contains_key(old)
             || spec.is_some_and(|spec| {
                 spec.surge_obstacle().is_some() || self.data_shares(old, spec).next().is_some()
@@ -198,7 +188,7 @@ impl ClusterState {
 
     fn record_volume_name(&mut self, id: &VmId, old: &VolumeName, new: &VolumeName) -> Result<(), Rejection> {
         let owner = self.data_owner(id).clone();
-        let has = |name| self.volumes.get(&owner).is_some_and(|volumes| volumes.contains_key(name));
+        let has = |name| self.volume_record(&owner, name).is_some();
         if has(old) && has(new) {
             return Err(
                 RenameObstacle::BothHaveData.between(&format!("{owner}:{old}"), &format!("{id}:{new}"))

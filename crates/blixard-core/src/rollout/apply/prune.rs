@@ -17,7 +17,7 @@ impl ClusterState {
             has_changed |= self.settle_handover(&old, context);
         }
         self.settle_domains(context);
-        self.settle_doubts(context);
+        self.settle_holds(context);
         has_changed | self.settle_pruned(context) | self.settle_volume_names(context)
     }
 
@@ -44,10 +44,8 @@ impl ClusterState {
         if record.is_open() || record.steps.keys().any(|id| self.open_step(id).is_some()) {
             return None;
         }
-        Some(
-            record.failure != Some(Failure::Aborted)
-                && !record.steps.keys().any(|id| self.has_failed_step(id)),
-        )
+        let is_aborted = record.failure == Some(Failure::Aborted);
+        Some(!is_aborted && !record.steps.keys().any(|id| self.has_failed_step(id)))
     }
 
     /// Whether the VM is deleted, or its latest deployment has failed or was undone.
@@ -62,10 +60,10 @@ impl ClusterState {
 
     /// This fails only while a lost host may write to the VM's shared volume.
     pub(super) fn delete_outgoing(&mut self, id: &VmId, context: ApplyContext) -> bool {
-        let Some(vm) = self.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep) else { return true };
-        if self.has_clients(id, vm) {
-            self.withdraw(id, context);
+        if self.vms.get(id).is_none_or(|vm| vm.deletion == Deletion::Requested) {
+            return true;
         }
+        self.withdraw_from_clients(id, context);
         self.delete_vm(id, Files::Keep, context).is_ok()
     }
 

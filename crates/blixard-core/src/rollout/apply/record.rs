@@ -66,7 +66,7 @@ impl ClusterState {
     /// inherits its starting point, so that it never reverts to a generation that had not succeeded.
     pub(crate) fn starting_points(&self, deploy: &Deploy) -> Vec<Option<GenerationNumber>> {
         let unfinished = self.unfinished_workloads();
-        deploy.vms.iter().map(|definition| self.starting_point(&definition.vm, &unfinished)).collect()
+        deploy.vm_ids().map(|id| self.starting_point(id, &unfinished)).collect()
     }
 
     pub(super) fn starting_point<'a>(
@@ -75,7 +75,10 @@ impl ClusterState {
         unfinished: &impl Deref<Target = BTreeSet<&'a VmId>>,
     ) -> Option<GenerationNumber> {
         let vm = self.vms.get(id).filter(|vm| !vm.rollout.held || self.is_scaled_to_zero(id))?;
-        self.revert_point(id).filter(|_| unfinished.contains(self.workload_of(id))).or(Some(vm.target))
+        match self.revert_point(id) {
+            Some(point) if unfinished.contains(self.workload_of(id)) => Some(point),
+            _ => Some(vm.target),
+        }
     }
 
     /// Whether a held VM is the replica that keeps its group's generations, which a revert or a rollback can return to.
@@ -112,7 +115,10 @@ impl ClusterState {
         let outgoing = self.newly_outgoing(&deploy.rollout.data);
         let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty() || !outgoing.is_empty());
         for (entry @ DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
-            let open = self.open_step(id).filter(|_| unfinished.contains(self.workload_of(id)));
+            let open = match self.open_step(id) {
+                Some(step) if unfinished.contains(self.workload_of(id)) => Some(step),
+                _ => None,
+            };
             let same = open.filter(|step| step.after == *generation && !step.reverts);
             let same = same.filter(|step| !matches!(step.phase, StepPhase::Failed | StepPhase::Skipped));
             // A deployment that has failed or goes back confirms no settings, so joining it would not do.
@@ -191,12 +197,12 @@ impl ClusterState {
     fn resolve_failure(&mut self, deploy: &Deploy) {
         let defined: BTreeSet<_> = deploy.vms.iter().map(|definition| &definition.vm).collect();
         let is_fixed = |(id, step): (&VmId, &Step)| {
-            let is_well = |vm: &Vm| {
+            let is_working = |vm: &Vm| {
                 defined.contains(id) && vm.failure().is_none() && (!vm.wanted() || !self.must_prove(id))
             };
             step.cause.is_none()
                 || step.deleted
-                || self.vms.get(id).is_none_or(|vm| vm.rollout.held || is_well(vm))
+                || self.vms.get(id).is_none_or(|vm| vm.rollout.held || is_working(vm))
         };
         let scope = self.flake_scope(defined.iter().copied());
         let latest = self.rollouts.deployments.iter().rfind(|(_, record)| {
@@ -224,10 +230,8 @@ impl ClusterState {
     pub(super) fn open_deployment(&mut self, deployment: Deployment, context: ApplyContext) {
         let number = self.next_deployment();
         // A deployment that only removes VMs ends at once.
-        let mut waits = deployment
-            .removed
-            .iter()
-            .any(|id| self.is_outgoing(id) || self.vms.get(id).is_some_and(Vm::is_retiring));
+        let is_leaving = |id: &VmId| self.is_outgoing(id) || self.vms.get(id).is_some_and(Vm::is_retiring);
+        let mut waits = deployment.removed.iter().any(is_leaving);
         for (id, step) in &deployment.steps {
             let earlier = self.vms.get_mut(id).and_then(|vm| vm.rollout.deployment.replace(number));
             let earlier = earlier.and_then(|earlier| self.rollouts.deployments.get_mut(&earlier));

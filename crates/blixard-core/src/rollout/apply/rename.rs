@@ -74,10 +74,9 @@ impl ClusterState {
             return;
         };
         let Run::Unplaced { why: Unplaced::Succeeded { at, generation } } = old.run else { return };
-        let is_same = self
-            .vms
-            .get(id)
-            .is_some_and(|vm| vm.run.host().is_none() && self.is_same_guest(vm, generation, number));
+        let heir = self.vms.get(id);
+        let is_same =
+            heir.is_some_and(|vm| vm.run.host().is_none() && self.is_same_guest(vm, generation, number));
         if is_same && let Some(vm) = self.vms.get_mut(id) {
             vm.run = Run::Unplaced { why: Unplaced::Succeeded { at, generation: number } };
         }
@@ -94,10 +93,8 @@ impl ClusterState {
 
     /// The generations to which a rollback returns may call the other VMs of their flake by earlier names.
     pub(super) fn restore_aliases(&mut self, rollback: &Deployment, context: ApplyContext) {
-        let revisions = rollback
-            .steps
-            .iter()
-            .filter_map(|(id, step)| Some(self.generation(id, step.after).ok()?.revision));
+        let steps = rollback.steps.iter();
+        let revisions = steps.filter_map(|(id, step)| Some(self.generation(id, step.after).ok()?.revision));
         let Some(oldest) = revisions.min() else { return };
         let scope = self.flake_scope(rollback.vms());
         let mut aliases = Vec::new();
@@ -142,9 +139,8 @@ impl ClusterState {
                 self.rename_back(&current, &restored, &former.workload, step.after, context)?;
                 goal = Some(self.settings_of(self.generation(&restored, step.after)?).clone());
                 let renamed = self.rename_in_progress(&restored);
-                record
-                    .steps
-                    .insert(restored, Step { renamed, ..new_step(None, step.after, StepPhase::Waiting) });
+                let step = Step { renamed, ..new_step(None, step.after, StepPhase::Waiting) };
+                record.steps.insert(restored, step);
                 record.removed.push(current);
             }
             self.share_guards(&workload, &former.workload, &goal.unwrap_or_default(), context);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_model::TenantName;
+use blixard_model::{TenantName, VmId};
 
 use crate::model::{
     ClusterState, DEPLOYMENTS_KEPT, DEPLOYMENTS_KEPT_PER_FLAKE, Deployment, Feature, STEPS_KEPT,
@@ -55,8 +55,8 @@ impl ClusterState {
     fn flake_key<'a>(&self, record: &'a Deployment) -> (&'a str, Option<&'a TenantName>) {
         match &record.named {
             Some(named) => {
-                let first = record.vms().next().filter(|_| self.access.policy.is_some());
-                (named.name.as_str(), first.map(blixard_model::VmId::tenant))
+                let first = if self.access.policy.is_some() { record.vms().next() } else { None };
+                (named.name.as_str(), first.map(VmId::tenant))
             }
             None => (record.source.as_str(), None),
         }
@@ -69,10 +69,9 @@ impl ClusterState {
                 (*earlier, self.has_later_deployments(*earlier) && !self.is_same_flake(&dropped, record))
             });
             for (earlier, is_complete) in earlier.collect::<Vec<_>>() {
-                self.rollouts
-                    .deployments
-                    .entry(earlier)
-                    .and_modify(|record| record.has_later_records = is_complete);
+                if let Some(record) = self.rollouts.deployments.get_mut(&earlier) {
+                    record.has_later_records = is_complete;
+                }
             }
         }
         self.rollouts.forgotten = self.rollouts.forgotten.max(number);

@@ -28,16 +28,17 @@ impl ClusterState {
                 None => {}
                 Some(true) => retiring.iter().for_each(|id| self.delete_surplus(id, context)),
                 Some(false) => {
-                    self.keep(&workload, &retiring, context);
+                    self.keep_retiring(&workload, &retiring, context);
                     has_kept = true;
                 }
             }
         }
         let is_gone = |id: &VmId| self.vms.get(id).is_none_or(|vm| vm.deletion == Deletion::Requested);
-        let record = self.rollouts.deployments.get(&ended).filter(|_| has_kept);
-        let is_undone = record.is_some_and(|record| {
-            record.steps.iter().all(|(id, step)| is_gone(id) || self.is_undone(id, step))
-        });
+        let record = self.rollouts.deployments.get(&ended);
+        let is_undone = has_kept
+            && record.is_some_and(|record| {
+                record.steps.iter().all(|(id, step)| is_gone(id) || self.is_undone(id, step))
+            });
         let end = self.rollouts.deployments.get_mut(&ended).and_then(|record| record.end.as_mut());
         if let Some(end) = end.filter(|end| is_undone && end.result == DeploymentResult::Failed) {
             end.result = DeploymentResult::Reverted;
@@ -72,9 +73,7 @@ impl ClusterState {
     }
 
     pub(super) fn delete_surplus(&mut self, id: &VmId, context: ApplyContext) {
-        if self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
-            self.withdraw(id, context);
-        }
+        self.withdraw_from_clients(id, context);
         // This fails only while a lost host may write to the VM's shared volume. The next deployment finds it again.
         let is_deleted = self.delete_vm(id, Files::Keep, context).is_ok();
         if let Some(vm) = self.vms.get_mut(id) {
@@ -83,16 +82,14 @@ impl ClusterState {
     }
 
     /// Makes the retiring VMs members of their workload again.
-    fn keep(&mut self, workload: &VmId, retiring: &[VmId], context: ApplyContext) {
+    fn keep_retiring(&mut self, workload: &VmId, retiring: &[VmId], context: ApplyContext) {
         let index = |id: &VmId| id.name().as_str().rsplit_once('-')?.1.parse::<u32>().ok();
-        let replicas =
-            retiring.iter().filter(|id| *id != workload).filter_map(index).max().map(|last| last + 1);
+        let last = retiring.iter().filter_map(index).max();
         // Two changes in a row can leave both a VM and replicas of its name retiring. The VM then stays alone.
-        let replicas = replicas.filter(|_| !retiring.contains(workload));
-        let of_workload = self
-            .vms
-            .iter()
-            .filter(|(id, vm)| self.workload_of(id) == workload && vm.deletion == Deletion::Keep);
+        let replicas = if retiring.contains(workload) { None } else { last.map(|last| last + 1) };
+        let vms = self.vms.iter();
+        let of_workload =
+            vms.filter(|(id, vm)| self.workload_of(id) == workload && vm.deletion == Deletion::Keep);
         let (others, kept): (Vec<VmId>, Vec<VmId>) =
             of_workload.map(|(id, _)| id.clone()).partition(|id| (id == workload) == replicas.is_some());
         let settings = self.rollouts.settings.entry(workload.clone()).or_default();

@@ -73,12 +73,8 @@ impl ClusterState {
         if !is_reverting {
             self.revert(number, &all, Scope::Deployment);
         }
-        let steps = self
-            .rollouts
-            .deployments
-            .get_mut(&number)
-            .into_iter()
-            .flat_map(|record| record.steps.values_mut());
+        let deployment = self.rollouts.deployments.get_mut(&number);
+        let steps = deployment.into_iter().flat_map(|record| record.steps.values_mut());
         for step in steps.filter(|step| !step.is_finished() && (is_reverting || !step.reverts)) {
             step.phase = if step.phase == StepPhase::Waiting { StepPhase::Skipped } else { StepPhase::Done };
         }
@@ -138,7 +134,7 @@ impl ClusterState {
             let generations = self.vms.get_mut(&id).into_iter().flat_map(|vm| &mut vm.generations);
             let is_undone = |number| {
                 step.reverts
-                    && step.before.or(step.renamed.as_ref().map(|renamed| renamed.generation)) < Some(number)
+                    && step.earlier_generation() < Some(number)
                     && number <= step.after
                     && !proven.contains(&number)
             };
@@ -163,7 +159,10 @@ impl ClusterState {
     }
 
     fn may_revert(&self, id: &VmId, vm: &Vm, step: &Step, scope: Scope, is_update: bool) -> bool {
-        let Some(spec) = self.target_spec(vm).filter(|_| !self.runs_once(vm)) else { return false };
+        if self.runs_once(vm) {
+            return false;
+        }
+        let Some(spec) = self.target_spec(vm) else { return false };
         let is_wanted =
             scope == Scope::Deployment || (is_update && self.is_rolled(id) && spec.update.rollback);
         let Some(before) = step.before else { return is_wanted || self.predecessors(id).next().is_some() };
@@ -174,7 +173,7 @@ impl ClusterState {
         // The new generation may have changed the data on a volume that the old one does not expect.
         let has_volumes =
             self.specs.get(&before.spec).is_some_and(|then| self.has_volumes_for_rollback(id, then, spec));
-        let is_proven = scope == Scope::Deployment || before.health_history == HealthHistory::EverHealthy;
+        let is_proven = scope == Scope::Deployment || before.was_healthy();
         is_wanted && has_volumes && is_proven
     }
 }

@@ -84,11 +84,8 @@ impl ClusterState {
                 return Err(RolloutRejection::ScalesDuringRollout { group: group.clone(), number }.into());
             }
         }
-        let is_proven = |vm: &Vm| {
-            vm.target_generation().is_some_and(|target| target.health_history == HealthHistory::EverHealthy)
-        };
         let kept = replicas.into_iter().map(|(_, vm)| vm).filter(|vm| vm.deletion == Deletion::Keep);
-        kept.min_by_key(|vm| !is_proven(vm)).cloned().ok_or_else(|| match self.vms.get(group) {
+        kept.min_by_key(|vm| !vm.target_was_healthy()).cloned().ok_or_else(|| match self.vms.get(group) {
             Some(vm) => {
                 RolloutRejection::NotAGroup { vm: group.clone(), group: vm.rollout.group.clone() }.into()
             }
@@ -137,8 +134,8 @@ impl ClusterState {
     }
 
     fn hold_replica(&mut self, id: &VmId, held: bool, context: ApplyContext) {
-        if held && self.vms.get(id).is_some_and(|vm| self.has_clients(id, vm)) {
-            self.withdraw(id, context);
+        if held {
+            self.withdraw_from_clients(id, context);
         }
         if let Some(vm) = self.vms.get_mut(id) {
             vm.rollout.held = held;

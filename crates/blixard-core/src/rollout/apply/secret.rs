@@ -65,20 +65,20 @@ impl ClusterState {
         }
         let after = (*reason == Reason::Set).then_some(self.data.last_operation);
         let is_recovered = after.is_some() && self.incarnation() > blixard_model::Incarnation(1);
-        value.origin.or(Some(SecretOrigin {
-            at: value.at,
-            after,
-            incarnation: is_recovered.then(|| self.incarnation()),
-        }))
+        let incarnation = is_recovered.then(|| self.incarnation());
+        value.origin.or(Some(SecretOrigin { at: value.at, after, incarnation }))
     }
 
     /// The generation to which each VM would be reverted. A VM that does not work with its present values has none.
     fn proven_points<'a>(&self, vms: impl Iterator<Item = &'a VmId>) -> BTreeMap<VmId, GenerationNumber> {
         let unfinished = self.unfinished_workloads();
         let point = |id: &VmId| {
-            let vm = self.vms.get(id).filter(|vm| !self.is_task(vm) && vm.failure().is_none())?;
-            let point = self.starting_point(id, &unfinished).filter(|_| self.owner_of(id) == id)?;
-            if vm.generations.get(&point)?.health_history == HealthHistory::EverHealthy {
+            let vm = self.vms.get(id)?;
+            if self.is_task(vm) || vm.failure().is_some() || self.owner_of(id) != id {
+                return None;
+            }
+            let point = self.starting_point(id, &unfinished)?;
+            if vm.generations.get(&point)?.was_healthy() {
                 return Some((id.clone(), point));
             }
             // An unfinished deployment may have left no proven generation. A VM that serves must still wait for its turn.
@@ -129,13 +129,16 @@ impl ClusterState {
         let kept = [Some(vm.target), Some(before), with_data];
         // Changes of secrets must not push out the generations that a rollback needs.
         let pairs = vm.generations.iter().zip(vm.generations.values().skip(1));
-        let mut spare = pairs.filter(|((_, one), next)| one.is_secret_change() && next.is_secret_change());
+        let mut spare =
+            pairs.filter(|((_, older), next)| older.is_secret_change() && next.is_secret_change());
         let is_used = |number| {
             kept.contains(&Some(number))
                 || [vm.run.generation(), vm.last_healthy(), vm.last_booted()].contains(&Some(number))
         };
         let spare = spare.find(|((number, _), _)| !is_used(**number)).map(|((number, _), _)| *number);
-        if let Some(number) = spare.filter(|_| vm.generations.len() >= GENERATIONS_KEPT) {
+        if let Some(number) = spare
+            && vm.generations.len() >= GENERATIONS_KEPT
+        {
             vm.generations.remove(&number);
         }
         Some(add_generation(vm, generation, kept))
@@ -155,7 +158,10 @@ impl ClusterState {
                 let vm = self.vms.get(id).filter(|vm| vm.deletion == Deletion::Keep);
                 vm.and_then(|vm| vm.target_generation()).is_some_and(|target| target.secrets_at < since)
             });
-            if let Some(previous) = self.secrets.previous.get(&id).filter(|_| !is_revert && !vms.is_empty()) {
+            if !is_revert
+                && !vms.is_empty()
+                && let Some(previous) = self.secrets.previous.get(&id)
+            {
                 let (values, done) = reverts.entry(id.tenant().clone()).or_default();
                 done.append(&mut vms);
                 values.insert(id, previous.clone());

@@ -2,7 +2,7 @@
 
 use std::mem::swap;
 
-use blixard_model::{GenerationNumber, VmId};
+use blixard_model::{GenerationNumber, NodeId, VmId};
 
 use super::ApplyContext;
 use crate::deploy::apply::new_vm;
@@ -61,7 +61,7 @@ impl ClusterState {
             ..new_vm(source, self.retired_epoch.max(vm.last_epoch))
         };
         if let Surge::Move { from } = surge {
-            (second.moves_from, second.balances) = (Some(from), !self.is_draining(from));
+            (second.moves_from, second.balances) = (Some(from), !self.is_being_drained(from));
             second.standbys = vm.standbys.clone();
         }
         self.vms.insert(name.clone(), second);
@@ -70,7 +70,7 @@ impl ClusterState {
         self.note(context, EventKind::GenerationAdded { vm: name, generation: number });
     }
 
-    fn is_draining(&self, node: blixard_model::NodeId) -> bool {
+    pub(crate) fn is_being_drained(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| matches!(node.eligibility, Eligibility::Draining { .. }))
     }
 
@@ -83,7 +83,7 @@ impl ClusterState {
         for (id, surge) in open.map(|(id, surge)| (id.clone(), *surge)).collect::<Vec<_>>() {
             let Some((name, second)) = self.successor(&id) else { continue };
             let (name, goal) = (name.clone(), second.target);
-            match self.judge_second(&id, (&name, second), surge) {
+            match self.judge_second_instance(&id, (&name, second), surge) {
                 Verdict::Boots => continue,
                 Verdict::TakesOver => self.take_over(&id, &name, context),
                 Verdict::Obsolete => {}
@@ -102,9 +102,9 @@ impl ClusterState {
         has_ended
     }
 
-    fn judge_second(&self, id: &VmId, (name, second): (&VmId, &Vm), surge: Surge) -> Verdict {
+    fn judge_second_instance(&self, id: &VmId, (name, second): (&VmId, &Vm), surge: Surge) -> Verdict {
         let Some(vm) = self.vms.get(id) else { return Verdict::Obsolete };
-        let failure = second.failure().filter(|_| !self.awaits_last_attempt(name, second));
+        let failure = if self.awaits_last_attempt(name, second) { None } else { second.failure() };
         let step = self.open_step(id);
         let is_needed = match surge {
             Surge::Update => step.is_some_and(|step| {
@@ -115,7 +115,7 @@ impl ClusterState {
                 let gives_way = second.balances || step.is_some_and(|step| !step.is_finished());
                 let has_left = self.is_up(vm) && vm.run.host() != Some(from);
                 vm.target == second.target
-                    && (second.balances || self.is_draining(from))
+                    && (second.balances || self.is_being_drained(from))
                     && !has_left
                     && !(failure.is_some() && gives_way)
             }
@@ -197,7 +197,10 @@ impl ClusterState {
                 vm.deletion == Deletion::Keep && self.has_surge_strategy(id) && !self.needs_own_name(id, vm);
             surges || vm.run.host().is_some()
         });
-        let Some(second) = second_name(id).filter(|_| !keeps_name) else { return };
+        if keeps_name {
+            return;
+        }
+        let Some(second) = second_name(id) else { return };
         self.exchange_names(id, &second);
         if let Some(vm) = self.vms.get_mut(id) {
             vm.last_epoch = vm.last_epoch.max(self.retired_epoch);

@@ -5,7 +5,6 @@ use blixard_model::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use crate::fencing::apply::set_partition_rule;
-use crate::model::command::VmDefinition;
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{ClusterState, Feature, Generation, RolloutChange, Run, Unplaced};
 use crate::scheduler::frozen;
@@ -19,7 +18,7 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<(), Rejection> {
         let target = self.vms.get(id).map(|vm| vm.target);
-        let new = goal.filter(|_| goal != target);
+        let new = if goal == target { None } else { goal };
         let leaving = new.map(|goal| self.check_target(id, goal, context)).transpose()?;
         if let Some(vm) = self.vms.get_mut(id) {
             vm.rollout.held = goal.is_none();
@@ -72,16 +71,6 @@ impl ClusterState {
         found.ok_or_else(|| RolloutRejection::UnknownGeneration { vm: id.clone(), generation })
     }
 
-    pub(super) fn definition_of(
-        &self,
-        id: &VmId,
-        generation: &Generation,
-    ) -> Result<VmDefinition, Rejection> {
-        let spec = self.specs.get(&generation.spec).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
-        let Generation { drv, system, closure, .. } = generation.clone();
-        Ok(VmDefinition { vm: id.clone(), drv, system, closure, spec: spec.clone() })
-    }
-
     /// Points a VM at one of its generations.
     pub(crate) fn set_target(&mut self, id: &VmId, number: GenerationNumber, context: ApplyContext) {
         if self.has(Feature::SettingsHistory)
@@ -97,7 +86,7 @@ impl ClusterState {
         let schedule = self.schedule_of(id);
         let spec = self.generation(id, number).ok().and_then(|generation| self.specs.get(&generation.spec));
         let Some(spec) = spec.cloned() else { return };
-        let rule = self.partition_rule(id, &spec, self.vms.get(id).and_then(|vm| vm.run.host()));
+        let rule = self.partition_rule(id, &spec, self.placed_on(id));
         let Some(vm) = self.vms.get_mut(id) else { return };
         set_partition_rule(vm, rule);
         let before = vm.target;
@@ -119,11 +108,8 @@ impl ClusterState {
         let before = std::mem::replace(&mut vm.target, number);
         vm.rollback = None;
         // A move keeps the generation for which its target host was prepared.
-        let operation = self
-            .data
-            .operations
-            .get_mut(id)
-            .filter(|operation| operation.as_move().is_none() && !operation.is_trial);
+        let operation = self.data.operations.get_mut(id);
+        let operation = operation.filter(|operation| operation.as_move().is_none() && !operation.is_trial);
         let tried = self.data.trials.get_mut(id).map(|trial| &mut trial.tried);
         for generation in operation.map(|operation| &mut operation.generation).into_iter().chain(tried) {
             if *generation == Some(before) {
@@ -144,14 +130,13 @@ impl ClusterState {
 
     /// Gives these VMs the goals of their steps at once. Only for the copy of the state on which a dry run works.
     pub(crate) fn skip_turns<'a>(&mut self, vms: impl IntoIterator<Item = &'a VmId>) {
-        let (revision, term) = (self.applied.revision(), self.applied.term);
         for id in vms {
             let Some((_, deployment, step)) = self.latest_step(id) else { continue };
-            let context = ApplyContext { revision, term, at: deployment.started, by: None };
+            let context = self.latest_context(deployment.started);
             if self.is_pending(id, step) {
                 let goal = step.goal();
-                if let Some(second) =
-                    self.spare_name(id).filter(|_| self.rollouts.surges.remove(id).is_some())
+                if let Some(second) = self.spare_name(id)
+                    && self.rollouts.surges.remove(id).is_some()
                 {
                     self.vms.remove(&second);
                 }

@@ -9,8 +9,8 @@ use super::record::{new_record, new_step};
 use crate::model::command::{DeployedVm, Outcome, ShownRollback, VmChange};
 use crate::model::rejection::{Rejection, RolloutRejection};
 use crate::model::{
-    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Feature, Generation, HealthHistory,
-    Released, Step, StepPhase, Vm,
+    ClusterState, Deletion, Deployment, DeploymentKind, DeploymentResult, Feature, Generation, Released,
+    Step, StepPhase, Vm,
 };
 
 /// For each VM, the generation to return to. That may be one of another replica of its group, because a replica that
@@ -87,13 +87,11 @@ impl ClusterState {
         let (from, anchor) = self.start_of_rollback(of, to, shown, context)?;
         let is_related = |record: &&Deployment| self.is_same_flake(record, anchor);
         let deployments = &self.rollouts.deployments;
-        let mut points: BTreeMap<&VmId, Option<GenerationNumber>> = BTreeMap::new();
-        for deployment in deployments.range(from..).map(|(_, record)| record).filter(is_related) {
-            for (id, step) in deployment.steps.iter().filter(|(_, step)| !step.deleted) {
-                points.entry(id).or_insert(step.before);
-            }
-        }
         let undone: Vec<_> = deployments.range(from..).map(|(_, record)| record).filter(is_related).collect();
+        let mut points: BTreeMap<&VmId, Option<GenerationNumber>> = BTreeMap::new();
+        for (id, step) in undone.iter().flat_map(|record| &record.steps).filter(|(_, step)| !step.deleted) {
+            points.entry(id).or_insert(step.before);
+        }
         for id in undone.iter().flat_map(|record| record.steps.keys()).collect::<BTreeSet<_>>() {
             if self.check_deployer([id], context.by).is_ok() {
                 self.check_no_open_rename(id)?;
@@ -101,8 +99,9 @@ impl ClusterState {
             points.extend(self.start_before_renames(id, &undone).map(|start| (id, start.generation)));
         }
         let is_included = |id: &VmId, vm: &Vm| {
-            let is_own = vm.flake().matches(anchor.flake()) && self.check_deployer([id], context.by).is_ok();
-            is_own && vm.deletion == Deletion::Keep && !vm.rollout.held && !self.runs_once(vm)
+            let is_of_flake =
+                vm.flake().matches(anchor.flake()) && self.check_deployer([id], context.by).is_ok();
+            is_of_flake && vm.deletion == Deletion::Keep && !vm.rollout.held && !self.runs_once(vm)
         };
         let point = |id: &VmId, vm: &Vm| points.get(id).copied().unwrap_or(Some(vm.target));
         let goal = |id: &VmId| {
@@ -177,8 +176,10 @@ impl ClusterState {
     }
 
     fn return_point(&self, number: u64, context: ApplyContext) -> Result<&Deployment, Rejection> {
-        let found = self.rollouts.deployments.get(&number).filter(|_| self.has_later_deployments(number));
-        let deployment = found.ok_or(RolloutRejection::Unknown { number })?;
+        let deployment = match self.rollouts.deployments.get(&number) {
+            Some(deployment) if self.has_later_deployments(number) => deployment,
+            _ => return Err(RolloutRejection::Unknown { number }.into()),
+        };
         self.check_deployer(deployment.vms(), context.by)?;
         if matches!(deployment.kind, DeploymentKind::Secret { .. }) {
             Err(RolloutRejection::OfSecrets { number }.into())
@@ -253,13 +254,12 @@ impl ClusterState {
                 target.has_same_definition(generation) && target.secrets_at != generation.secrets_at
             })
         };
-        let previous =
-            earlier.find(|(_, one)| one.health_history == HealthHistory::EverHealthy && !is_copy(one));
+        let previous = earlier.find(|(_, candidate)| candidate.was_healthy() && !is_copy(candidate));
         let unfinished = self.open_step(first).filter(|step| self.is_pending(first, step));
         let previous = unfinished.and_then(|step| step.before).or(previous.map(|(&number, _)| number));
-        let generation = generation.or(previous);
-        let generation =
-            generation.ok_or_else(|| RolloutRejection::NoEarlierGeneration { vm: name.clone() })?;
+        let generation = generation
+            .or(previous)
+            .ok_or_else(|| RolloutRejection::NoEarlierGeneration { vm: name.clone() })?;
         let goals = members.iter().map(|&(id, _)| (id.clone(), (first.clone(), generation))).collect();
         let record = new_record(DeploymentKind::VmRollback, vm.flake(), context);
         let nothing = RolloutRejection::AlreadyAt { vm: name.clone(), generation };

@@ -16,6 +16,7 @@ use blixard_model::settings::{OnFailure, Promote, Rollout};
 use blixard_model::{Definition, Epoch, GenerationNumber, NodeId};
 
 use super::*;
+use crate::apply::tests::deploy_of;
 use crate::deploy::waves;
 use crate::fencing::assignment::{Intent, assignments_of};
 use crate::fixture::{self, Cluster, definition, failed, report, running, spec, starting, vm};
@@ -47,12 +48,8 @@ fn web(runner: &'static str, change: impl FnOnce(&mut Rollout)) -> Attribute {
 }
 
 fn plain(name: &'static str, runner: &'static str, after: &[&str]) -> Attribute {
-    Attribute(
-        name,
-        runner,
-        spec(100),
-        Rollout { after: after.iter().copied().map(vm).collect(), ..Rollout::default() },
-    )
+    let after = after.iter().copied().map(vm).collect();
+    Attribute(name, runner, spec(100), Rollout { after, ..Rollout::default() })
 }
 
 fn task(name: &'static str, runner: &'static str, after: &[&str]) -> Attribute {
@@ -61,8 +58,9 @@ fn task(name: &'static str, runner: &'static str, after: &[&str]) -> Attribute {
     Attribute(name, runner, spec, rollout)
 }
 
-fn deployment(attributes: &[Attribute], on_failure: OnFailure) -> Command {
-    let (mut vms, mut rollout) = (Vec::new(), DeployRollout { on_failure, ..DeployRollout::default() });
+fn flake_deploy(attributes: &[Attribute]) -> Deploy {
+    let mut vms = Vec::new();
+    let mut rollout = DeployRollout { on_failure: OnFailure::RevertVm, ..DeployRollout::default() };
     for Attribute(name, runner, spec, settings) in attributes.iter().cloned() {
         let replicas =
             settings.replicas.map(|count| (0..count).map(|index| format!("{name}-{index}")).collect());
@@ -70,8 +68,13 @@ fn deployment(attributes: &[Attribute], on_failure: OnFailure) -> Command {
         vms.extend(names.iter().map(|name| definition(name, runner, spec.clone())));
         rollout.settings.extend((!settings.is_default()).then(|| (vm(name), settings)));
     }
-    let Command::Deploy(deploy) = fixture::deploy(vms) else { panic!() };
-    Command::Deploy(Deploy { rollout, ..deploy })
+    Deploy { rollout, ..deploy_of(vms) }
+}
+
+fn deployment(attributes: &[Attribute], on_failure: OnFailure) -> Command {
+    let mut deploy = flake_deploy(attributes);
+    deploy.rollout.on_failure = on_failure;
+    Command::Deploy(deploy)
 }
 
 /// Three hosts and a leader. A runner or a secret named `bad…` fails to start, a runner named `flaky…` fails 3 s after
@@ -114,6 +117,13 @@ impl World {
         world.pass(60_000);
         assert_eq!(world.result(1), Some(DeploymentResult::Succeeded));
         (world.starts, world.least_serving, world.least_backends) = (Vec::new(), usize::MAX, usize::MAX);
+        world
+    }
+
+    /// Deployment 2 has just begun to update the three replicas of `web` from the runner `a` to `b`.
+    fn updating() -> Self {
+        let mut world = Self::with(&[web("a", |_| {})]);
+        world.deploy(&[web("b", |_| {})]);
         world
     }
 
@@ -179,18 +189,15 @@ impl World {
     fn secret(&self, name: &str) -> Option<&str> {
         let (state, record) = (&self.cluster.state, self.cluster.vm(name));
         state.target_spec(record)?.secrets.first()?;
-        let value = state.secrets.value_for(
-            &"key".parse().unwrap(),
-            state.owner_of(&vm(name)),
-            record.target_generation()?,
-        );
+        let key = "key".parse().unwrap();
+        let value = state.secrets.value_for(&key, state.owner_of(&vm(name)), record.target_generation()?);
         Some(&value?.ciphertext)
     }
 
     fn lead(&mut self) {
         let (now, cluster) = (self.cluster.at, &mut self.cluster);
-        for one in scheduler::plan(&cluster.state, now).placements {
-            cluster.ok(Command::Place { vm: one.vm, node: one.node, epoch: one.epoch });
+        for command in cluster.placement_commands(now) {
+            cluster.ok(command);
         }
         let drain = scheduler::drain::plan(&cluster.state, now);
         for (vm, epoch) in drain.moves {
@@ -237,12 +244,8 @@ impl World {
                 Intent::Run(run)
                     if run.continues.is_some() && record.run.generation() != Some(run.generation) =>
                 {
-                    let failure = run
-                        .spec
-                        .health
-                        .units
-                        .first()
-                        .map(|unit| HealthStatus::Unhealthy { reason: unit.as_str().into() });
+                    let unit = run.spec.health.units.first();
+                    let failure = unit.map(|unit| HealthStatus::Unhealthy { reason: unit.as_str().into() });
                     running(run.generation.0, failure.unwrap_or(HealthStatus::Healthy))
                 }
                 Intent::Run(run) if record.run.generation() != Some(run.generation) => {
@@ -279,8 +282,7 @@ impl World {
 
 #[test]
 fn replicas_are_replaced_one_at_a_time() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     assert_eq!((world.wait_of("web-0"), world.wait_of("web-1")), (Some(Wait::Withdrawal), Some(Wait::Turn)));
     world.pass(WITHDRAW_MS - 500);
     assert!(world.starts.is_empty(), "the replica runs while its clients leave");
@@ -320,8 +322,7 @@ fn manual_canary_waits_for_promotion() {
 
 #[test]
 fn pause_returns_the_withdrawn_replica_to_service() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.control(2, Control::Pause).unwrap();
     world.pass(60_000);
     assert_eq!((world.starts.len(), world.least_serving), (0, 3));
@@ -355,8 +356,7 @@ fn order_holds_across_an_unchanged_vm() {
 
 #[test]
 fn same_flake_joins_the_rollout_in_progress() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(5000);
     world.deploy(&[web("b", |_| {})]);
     world.pass(40_000);
@@ -366,8 +366,7 @@ fn same_flake_joins_the_rollout_in_progress() {
 
 #[test]
 fn old_flake_cancels_the_rollout_in_progress() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(5000);
     world.deploy(&[web("a", |_| {})]);
     world.pass(60_000);
@@ -399,7 +398,9 @@ fn lost_or_silent_host_does_not_block_the_others() {
 #[test]
 fn plan_shows_the_waves() {
     let flake = |runner| {
-        let settings = |one: &mut Rollout| (one.canary, one.max_parallel, one.after) = (1, 2, vec![vm("db")]);
+        let settings = |rollout: &mut Rollout| {
+            (rollout.canary, rollout.max_parallel, rollout.after) = (1, 2, vec![vm("db")]);
+        };
         [web(runner, settings), plain("db", runner, &[]), plain("other", runner, &[])]
     };
     let mut world = World::with(&flake("a"));
@@ -411,7 +412,7 @@ fn plan_shows_the_waves() {
 }
 
 fn ordered_flake(runner: &'static str) -> [Attribute; 2] {
-    [web(runner, |one| (one.canary, one.after) = (1, vec![vm("db")])), plain("db", runner, &[])]
+    [web(runner, |rollout| (rollout.canary, rollout.after) = (1, vec![vm("db")])), plain("db", runner, &[])]
 }
 
 #[test]

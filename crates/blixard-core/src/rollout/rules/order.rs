@@ -73,7 +73,8 @@ pub(crate) fn initial_canaries(
 ) -> usize {
     let is_update = !deployment.kind.is_rollback()
         && members.iter().any(|member| member.step.is_update() && !member.step.is_settings_only);
-    state.rollouts.settings.get(name).filter(|_| is_update).map_or(0, |settings| settings.canary as usize)
+    let canaries = state.rollouts.settings.get(name).map_or(0, |settings| settings.canary as usize);
+    if is_update { canaries } else { 0 }
 }
 
 /// Sorts the workloads that have settings or are named in them, so that each follows its `after`.

@@ -7,7 +7,7 @@ use blixard_model::{Definition, NodeId, VmId};
 
 use crate::data::state::Operation;
 use crate::model::rejection::{DataRejection as Refused, Rejection, RenameObstacle};
-use crate::model::{ClusterState, Feature, Files, FlakeIdentity};
+use crate::model::{ClusterState, Files, FlakeIdentity};
 
 impl RenameObstacle {
     pub(crate) fn between(self, from: &impl ToString, to: &impl ToString) -> Rejection {
@@ -49,32 +49,22 @@ impl ClusterState {
         if hosts.len() > 1 {
             return Err(Refused::OnSeveralHosts { vm: id.clone() }.into());
         }
-        hosts.iter().try_for_each(|node| self.data_host(id, *node).map(drop))?;
+        for node in &hosts {
+            self.data_host(id, *node)?;
+        }
         let of_snapshots = self.data.snapshots_of(id).map(|(_, snapshot)| snapshot.node);
         Ok(hosts.into_iter().chain(of_snapshots).try_for_each(|node| self.check_host_has_identities(node))?)
     }
 
-    pub(crate) fn check_host_has_identities(&self, node: NodeId) -> Result<(), Refused> {
-        self.check_host_has(node, Feature::DataIdentity)
-    }
-
-    /// Fails if a host's daemon is known to lack a feature.
-    pub fn check_host_has(&self, node: NodeId, feature: Feature) -> Result<(), Refused> {
-        let old = self.nodes.get(&node).filter(|host| {
-            host.session.as_ref().is_some_and(|open| !open.facts.machine_version.has(feature))
-        });
-        old.map_or(Ok(()), |host| Err(Refused::HostLacksFeature { node: host.name.clone() }))
-    }
-
     /// Fails while a rename may still move the data to or from this name.
     pub(crate) fn check_not_renaming(&self, id: &VmId) -> Result<(), Refused> {
-        let is_renaming =
-            self.rename_of(id).is_some_and(|(_, handover)| handover.is_renaming()) || self.moves_files(id);
+        let is_renaming = self.rename_of(id).is_some_and(|(_, handover)| handover.is_renaming())
+            || self.is_renaming_files(id);
         if is_renaming { Err(Refused::Renaming { vm: id.clone() }) } else { Ok(()) }
     }
 
     /// Whether a host is moving images to or from this VM's directory for a rename.
-    pub(crate) fn moves_files(&self, id: &VmId) -> bool {
+    pub(crate) fn is_renaming_files(&self, id: &VmId) -> bool {
         self.held_by(id).is_some_and(Operation::is_rename)
     }
 
@@ -82,7 +72,11 @@ impl ClusterState {
     pub(crate) fn check_has_own_data(&self, id: &VmId) -> Result<(), Refused> {
         let is_passing =
             self.rename_of(id).is_some_and(|(_, handover)| handover.has_passed == handover.is_reverted());
-        if is_passing || self.data_owner(id) != id || self.moves_files(id) || self.awaits_volume_rename(id) {
+        if is_passing
+            || self.data_owner(id) != id
+            || self.is_renaming_files(id)
+            || self.awaits_volume_rename(id)
+        {
             return Err(Refused::Renaming { vm: id.clone() });
         }
         Ok(())

@@ -32,9 +32,12 @@ impl ClusterState {
     /// The generation that a second instance must boot for this step. A VM that goes back is restarted if there is no
     /// room for one.
     pub(crate) fn surge_goal(&self, id: &VmId, step: &Step) -> Option<GenerationNumber> {
-        let vm = self.vms.get(id).filter(|_| self.has_surge_strategy(id))?;
+        if !self.has_surge_strategy(id) {
+            return None;
+        }
+        let vm = self.vms.get(id)?;
         let goal = step.goal().filter(|goal| *goal != vm.target)?;
-        let spec = self.specs.get(&vm.generations.get(&goal)?.spec)?;
+        let spec = self.generation_spec(vm, goal)?;
         let goes_back =
             step.reverts || self.latest_step(id).is_some_and(|(_, record, _)| record.kind.is_rollback());
         let surges = self.may_surge(id, vm, spec)
@@ -91,7 +94,9 @@ impl ClusterState {
             if !self.has_surge_strategy(id) {
                 continue;
             }
-            if let Some(vm) = second_name(id).filter(|_| self.spare_name(id).is_none()) {
+            if let Some(vm) = second_name(id)
+                && self.spare_name(id).is_none()
+            {
                 found.push(RolloutRejection::SurgeName { vm, owner: id.clone() }.into());
                 continue;
             }

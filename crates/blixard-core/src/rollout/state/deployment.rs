@@ -234,6 +234,11 @@ impl Step {
         self.before.is_some() || self.renamed.is_some()
     }
 
+    /// The generation that the VM had before the step, under any name.
+    pub(crate) fn earlier_generation(&self) -> Option<GenerationNumber> {
+        self.before.or(self.renamed.as_ref().map(|renamed| renamed.generation))
+    }
+
     /// The generation that the step leads to. `None` if it stops a new VM.
     pub fn goal(&self) -> Option<GenerationNumber> {
         if self.reverts { self.before } else { Some(self.after) }

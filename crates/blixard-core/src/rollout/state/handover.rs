@@ -77,18 +77,18 @@ impl ClusterState {
 
     /// The name that the data of either VM of a rename has now.
     pub(crate) fn data_owner<'a>(&'a self, id: &'a VmId) -> &'a VmId {
-        self.rename_of(id).map_or(id, |(old, handover)| {
-            handover.heir.as_ref().filter(|_| handover.has_passed).unwrap_or(old)
-        })
+        match self.rename_of(id) {
+            Some((_, Handover { heir: Some(heir), has_passed: true, .. })) => heir,
+            Some((old, _)) => old,
+            None => id,
+        }
     }
 
     /// Whether a handover keeps two VMs from running at the same time.
-    pub(crate) fn take_turns(&self, first: &VmId, second: &VmId) -> bool {
+    pub(crate) fn are_exclusive(&self, first: &VmId, second: &VmId) -> bool {
         [(first, second), (second, first)].into_iter().any(|(old, new)| {
-            self.rollouts
-                .handovers
-                .get(old)
-                .is_some_and(|handover| handover.is_exclusive && handover.successors.contains(new))
+            let handover = self.rollouts.handovers.get(old);
+            handover.is_some_and(|handover| handover.is_exclusive && handover.successors.contains(new))
         })
     }
 }

@@ -35,8 +35,7 @@ fn runs(cluster: &mut Cluster, epoch: u64, generation: u64) {
 /// A task that has succeeded.
 fn done() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("job", "a", task());
-    runs(&mut cluster, 1, 1);
+    cluster.deploy_running("job", 1, task());
     cluster.ok(report(1, "job", 1, succeeded(1)));
     cluster
 }
@@ -77,8 +76,7 @@ fn new_generation_or_start_reruns_task() {
 #[test]
 fn success_of_old_generation_does_not_finish_task() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    cluster.deploy("job", "a", task());
-    runs(&mut cluster, 1, 1);
+    cluster.deploy_running("job", 1, task());
     cluster.deploy("job", "b", task());
     cluster.ok(report(1, "job", 1, succeeded(1)));
     assert_eq!(planned(&cluster, 0), [Epoch(2)]);
@@ -87,8 +85,7 @@ fn success_of_old_generation_does_not_finish_task() {
 #[test]
 fn task_on_lost_host_reruns_elsewhere() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("job", "a", task());
-    runs(&mut cluster, 1, 1);
+    cluster.deploy_running("job", 1, task());
     cluster.ok(lost(1));
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     let [placement] = &plan.placements[..] else { panic!("{plan:?}") };
@@ -122,8 +119,7 @@ fn failing_task_retries_with_exponential_backoff() {
 #[test]
 fn finished_task_reruns_for_restart_but_not_move() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("job", "a", task());
-    runs(&mut cluster, 1, 1);
+    cluster.deploy_running("job", 1, task());
     cluster.ok(restart("job"));
     cluster.ok(report(1, "job", 1, succeeded(1)));
     assert_eq!(planned(&cluster, 0), [Epoch(2)]);
@@ -138,8 +134,7 @@ fn finished_task_reruns_for_restart_but_not_move() {
 #[test]
 fn drain_waits_for_task_until_deadline() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("job", "a", task());
-    runs(&mut cluster, 1, 1);
+    cluster.deploy_running("job", 1, task());
     let eligibility = Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(5000)) };
     cluster.ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility }));
     let before = drain::plan(&cluster.state, UnixMillis(0));
@@ -155,8 +150,8 @@ fn deployment_waits_for_task_start_not_completion() {
     let Outcome::Deployed { vms, .. } = cluster.deploy("job", "a", task()) else { panic!() };
     let mut reached = Vec::new();
     cluster.ok(place("job", 1, 1));
-    for said in [running(1, HealthStatus::Pending), running(1, HealthStatus::Healthy), succeeded(1)] {
-        cluster.ok(report(1, "job", 1, said));
+    for status in [running(1, HealthStatus::Pending), running(1, HealthStatus::Healthy), succeeded(1)] {
+        cluster.ok(report(1, "job", 1, status));
         let stage = stages(&cluster.state, &vms, &[].into(), &[].into()).remove(0).1;
         reached.push((stage.is_final(), stage.is_good(), stage));
     }

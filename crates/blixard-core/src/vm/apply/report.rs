@@ -15,6 +15,15 @@ use crate::model::{
 use crate::scheduler::apply::PrefetchResult;
 
 impl ClusterState {
+    /// Only the current daemon of a host may report.
+    pub(crate) fn check_session(&self, node: NodeId, daemon: DaemonId) -> Result<(), Rejection> {
+        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
+        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
+            return Err(Rejection::StaleSession { node });
+        }
+        Ok(())
+    }
+
     pub(crate) fn report(
         &mut self,
         Reporter { node, daemon, sequence }: Reporter,
@@ -23,10 +32,7 @@ impl ClusterState {
         report: &VmReport,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
-        if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
-            return Err(Rejection::StaleSession { node });
-        }
+        self.check_session(node, daemon)?;
         match report {
             VmReport::FilesGone => return self.files_gone(id, node, epoch, context),
             VmReport::VolumeGone { volume } => return self.volume_gone(id, volume, node, epoch, context),
@@ -67,21 +73,15 @@ impl ClusterState {
         }
         match report {
             VmReport::Fetching { generation } => {
-                let reached = Phase::Fetching { generation: *generation };
-                Ok(self.reach(id, epoch, reached, context))
+                Ok(self.reach(id, epoch, Phase::Fetching { generation: *generation }, context))
             }
             VmReport::Preparing { generation, last_error } => {
-                let last_error = last_error.as_deref().map(cut);
-                Ok(self.record_prefetch(
-                    id,
-                    epoch,
-                    Preparing { generation: *generation, last_error },
-                    context,
-                ))
+                let preparing =
+                    Preparing { generation: *generation, last_error: last_error.as_deref().map(cut) };
+                Ok(self.record_prefetch(id, epoch, preparing, context))
             }
             VmReport::Starting { generation } => {
-                let reached = Phase::Starting { generation: *generation };
-                Ok(self.reach(id, epoch, reached, context))
+                Ok(self.reach(id, epoch, Phase::Starting { generation: *generation }, context))
             }
             VmReport::Running { generation, health } => {
                 Ok(self.record_running(id, (node, epoch), *generation, health, context))
@@ -114,11 +114,10 @@ impl ClusterState {
                     vm.failed_on.insert(node);
                 }
                 let exhausted = *generation == vm.target && self.is_exhausted(id, host_failed);
-                let (at, generation) = (context.at, *generation);
                 let why = Unplaced::Failed {
                     reason: reason.truncated(REASON_MAX_BYTES),
-                    at,
-                    generation,
+                    at: context.at,
+                    generation: *generation,
                     host_failed,
                 };
                 let outcome = self.end(id, epoch, why, context);
@@ -149,7 +148,7 @@ impl ClusterState {
     ) -> Outcome {
         let Some(vm) = self.vms.get(id) else { return Outcome::Unchanged };
         let (is_task, is_target) = (self.is_task(vm), generation == vm.target);
-        let adopted_from = vm.run.generation().filter(|_| self.can_adopt(vm, generation));
+        let adopted_from = if self.can_adopt(vm, generation) { vm.run.generation() } else { None };
         // If new checks fail, the guest has not changed. It keeps its traffic, and returns to its earlier checks.
         if adopted_from.is_some() && self.is_up(vm) {
             let returns = || self.rollback_target(id, vm).map(|(to, _)| to) == adopted_from;
@@ -180,7 +179,7 @@ impl ClusterState {
         // After a switch, the host knows the unit by the new generation.
         let has_switched =
             vm.is_switching() && adopted_from.is_none() && vm.run.generation() != Some(generation);
-        vm.booted = vm.booted.or(adopted_from).filter(|_| !has_switched);
+        vm.booted = if has_switched { None } else { vm.booted.or(adopted_from) };
         self.mark_volumes_created(id, node, generation);
         if *health == HealthStatus::Healthy {
             self.delete_superseded(id, context);
@@ -205,10 +204,8 @@ impl ClusterState {
         let epoch = found.epoch;
         vm.last_diagnosis = Some(Box::new(found));
         if summary != before {
-            self.note(
-                context,
-                EventKind::GuestProblems { vm: id.clone(), epoch, summary: summary.as_deref().map(cut) },
-            );
+            let summary = summary.as_deref().map(cut);
+            self.note(context, EventKind::GuestProblems { vm: id.clone(), epoch, summary });
         }
         context.changed()
     }
@@ -271,11 +268,8 @@ impl ClusterState {
         {
             self.mark_volumes_begun(id);
         }
-        if let Some(node) = self
-            .vms
-            .get(id)
-            .and_then(|vm| vm.run.host())
-            .filter(|_| !matches!(reached, Phase::Fetching { .. }))
+        if !matches!(reached, Phase::Fetching { .. })
+            && let Some(node) = self.placed_on(id)
         {
             self.record_share_host(id, node, context);
         }
@@ -298,7 +292,7 @@ impl ClusterState {
         if let Some(volumes) = self.volumes.get_mut(id) {
             volumes.retain(|_, volume| volume.stored_on() != Some(node));
         }
-        self.drop_abandoned(|of, _, image| of == id && image.stored_on() == Some(node));
+        self.drop_abandoned(|owner, _, image| owner == id && image.stored_on() == Some(node));
         self.forget(id, context);
         Ok(context.changed())
     }

@@ -124,11 +124,8 @@ impl ClusterState {
         let Some((number, _, step)) = self.latest_step(id) else { return };
         let former = step.renamed.as_ref().map(|renamed| self.workload_of(&renamed.from));
         guards.extend(former.and_then(|former| self.ingress.kept.get(former)).into_iter().flatten().cloned());
-        let generations = step
-            .before
-            .into_iter()
-            .chain([step.after])
-            .filter_map(|number| self.vms.get(id)?.generations.get(&number));
+        let numbers = step.before.into_iter().chain([step.after]);
+        let generations = numbers.filter_map(|number| self.vms.get(id)?.generations.get(&number));
         let is_defined = generations
             .map(|generation| &self.settings_of(generation).rollout.protection.backup)
             .any(|backup| *backup == protection.backup);
@@ -146,7 +143,7 @@ impl ClusterState {
         for guard in released.guards.clone() {
             guard.add_to(self.ingress.kept.entry(workload.clone()).or_default());
         }
-        let Some(spec) = self.vms.get(id).and_then(|vm| self.target_spec(vm)) else { return };
+        let Some(spec) = self.target_spec_of(id) else { return };
         let protection = self.safe_protection(id, released.protection.clone(), spec);
         self.set_protection(id, protection, context);
     }

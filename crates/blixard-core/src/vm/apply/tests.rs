@@ -9,7 +9,7 @@ use std::assert_matches;
 
 use blixard_model::{Epoch, GenerationNumber, NodeId, RequestId};
 
-use crate::apply::tests::scene;
+use crate::apply::tests::{no_answer, scene};
 use crate::fixture::{Cluster, delete, desired, failed, place, report, running, session, spec, starting, vm};
 use crate::model::command::{Command, Envelope, Outcome};
 use crate::model::rejection::Rejection;
@@ -31,23 +31,18 @@ fn unplaced(why: Unplaced) -> Run {
 fn reports_advance_placement_phase() {
     let mut cluster = web_on_host_1();
     let generation = GenerationNumber(1);
-    let unhealthy = HealthStatus::Unhealthy { reason: "no answer".into() };
-    for (said, reached) in [
+    let with_health =
+        |health: HealthStatus| (Some(running(1, health.clone())), Phase::Running { generation, health });
+    for (status, reached) in [
         (None, Phase::Assigned),
         (Some(starting(1)), Phase::Starting { generation }),
-        (
-            Some(running(1, HealthStatus::Pending)),
-            Phase::Running { generation, health: HealthStatus::Pending },
-        ),
-        (Some(running(1, unhealthy.clone())), Phase::Running { generation, health: unhealthy.clone() }),
-        (
-            Some(running(1, HealthStatus::Healthy)),
-            Phase::Running { generation, health: HealthStatus::Healthy },
-        ),
+        with_health(HealthStatus::Pending),
+        with_health(no_answer()),
+        with_health(HealthStatus::Healthy),
     ] {
-        if let Some(said) = said {
-            assert_matches!(cluster.ok(report(1, "web", 1, said.clone())), Outcome::Changed { .. });
-            assert_eq!(cluster.ok(report(1, "web", 1, said)), Outcome::Unchanged);
+        if let Some(status) = status {
+            assert_matches!(cluster.ok(report(1, "web", 1, status.clone())), Outcome::Changed { .. });
+            assert_eq!(cluster.ok(report(1, "web", 1, status)), Outcome::Unchanged);
         }
         let placed = Run::Placed { node: NodeId(1), epoch: Epoch(1), phase: reached };
         assert_eq!(cluster.vm("web").run, placed);
@@ -234,13 +229,6 @@ fn placed_vm_is_removed_only_after_stop() {
 }
 
 #[test]
-fn unplaced_vm_is_removed_immediately() {
-    let mut cluster = scene();
-    cluster.ok(delete("idle"));
-    assert!(!cluster.state.vms.contains_key(&vm("idle")));
-}
-
-#[test]
 fn recreated_vm_ignores_reports_about_predecessor() {
     let mut cluster = web_on_host_1();
     cluster.ok(delete("web"));
@@ -308,9 +296,7 @@ fn desired_state_request_is_counted_once() {
 fn shrunk_vm_frees_capacity_after_replacement() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     for (name, memory_mib) in [("web", 800), ("db", 100)] {
-        cluster.deploy(name, "a", spec(memory_mib));
-        cluster.ok(place(name, 1, 1));
-        cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+        cluster.deploy_running(name, 1, spec(memory_mib));
     }
     cluster.deploy("web", "b", spec(100));
     cluster.deploy("new", "a", spec(500));

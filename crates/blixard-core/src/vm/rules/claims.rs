@@ -76,7 +76,7 @@ impl ClusterState {
                             && may_share(&claim, spec, other)
                             && !self.are_on_one_host(owner, id)
                     };
-                    owner != id && !is_shared && !self.take_turns(owner, id)
+                    owner != id && !is_shared && !self.are_exclusive(owner, id)
                 };
                 // The owners of any other claim have agreed with each other, so the last one stands for all.
                 let compared = if is_per_host { usize::MAX } else { 1 };
@@ -99,8 +99,7 @@ impl ClusterState {
 
     /// One of them would have to give way, and it may be unable to leave.
     fn are_on_one_host(&self, first: &VmId, second: &VmId) -> bool {
-        let host_of = |id| self.vms.get(id).and_then(|vm| vm.run.host());
-        host_of(first).is_some() && host_of(first) == host_of(second)
+        self.is_placed(first) && self.placed_on(first) == self.placed_on(second)
     }
 
     /// Whether any host attaches the taps that name no bridge to one of its own, which may lead to a LAN.
@@ -114,40 +113,33 @@ impl ClusterState {
     /// although one may still run an older generation with them.
     pub(crate) fn can_reclaim(&self, id: &VmId, now: &Definition, then: &Definition) -> bool {
         let claims = then.claims();
-        let goes_on = |vm: &Vm| {
+        let runs_older_spec = |vm: &Vm| {
             vm.deletion != Deletion::Keep || vm.run.generation().is_some_and(|runs| runs != vm.target)
         };
-        let others = self.vms.iter().filter(|&(other, vm)| other != id && goes_on(vm));
-        let mut theirs = others.filter_map(|(_, vm)| self.running_spec(vm));
-        let free = claims.is_subset(&now.claims()) && theirs.all(|spec| spec.claims().is_disjoint(&claims));
+        let others = self.vms.iter().filter(|&(other, vm)| other != id && runs_older_spec(vm));
+        let mut other_specs = others.filter_map(|(_, vm)| self.running_spec(vm));
+        let free =
+            claims.is_subset(&now.claims()) && other_specs.all(|spec| spec.claims().is_disjoint(&claims));
         free || self.claim_conflicts(&BTreeMap::from([(id, then)])).is_empty()
     }
 
     /// Whether a published port passes from an outgoing VM to another. Both keep it if the deployment fails.
     fn passes_port(&self, from: &VmId, to: &VmId, claim: &Claim) -> bool {
-        let has_it = |id| {
-            self.vms
-                .get(id)
-                .and_then(|vm| self.target_spec(vm))
-                .is_some_and(|spec| spec.claims().contains(claim))
-        };
+        let has_claim = |id| self.target_spec_of(id).is_some_and(|spec| spec.claims().contains(claim));
         self.has(Feature::Handovers)
             && from.tenant() == to.tenant()
-            && (self.is_outgoing(from) || has_it(from) && has_it(to))
+            && (self.is_outgoing(from) || has_claim(from) && has_claim(to))
     }
 
     fn wanted_spec(&self, vm: &Vm) -> Option<&Definition> {
-        self.target_spec(vm).filter(|_| vm.deletion == Deletion::Keep)
+        if vm.deletion == Deletion::Keep { self.target_spec(vm) } else { None }
     }
 
     /// The spec of the generation that the VM runs. Until its host has reported, this is the generation that it should
     /// run.
     fn running_spec(&self, vm: &Vm) -> Option<&Definition> {
         vm.run.host()?;
-        match vm.run.generation() {
-            Some(generation) => self.specs.get(&vm.generations.get(&generation)?.spec),
-            None => self.target_spec(vm),
-        }
+        self.generation_spec(vm, vm.run.generation().unwrap_or(vm.target))
     }
 }
 

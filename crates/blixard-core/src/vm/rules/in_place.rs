@@ -30,7 +30,12 @@ pub(crate) fn guest_sees_same(first: &Definition, second: &Definition) -> bool {
 
 impl ClusterState {
     /// The specs of two generations, if a guest that runs one also runs the other.
-    fn alike(&self, vm: &Vm, first: GenerationNumber, second: GenerationNumber) -> Option<[&Definition; 2]> {
+    fn in_place_specs(
+        &self,
+        vm: &Vm,
+        first: GenerationNumber,
+        second: GenerationNumber,
+    ) -> Option<[&Definition; 2]> {
         let (first, second) = (vm.generations.get(&first)?, vm.generations.get(&second)?);
         let specs = [self.specs.get(&first.spec)?, self.specs.get(&second.spec)?];
         let is_alike = self.has(Feature::InPlaceUpdates)
@@ -51,20 +56,18 @@ impl ClusterState {
             return false;
         };
         let is_running = matches!(vm.run, Run::Placed { phase: Phase::Running { .. }, .. });
-        let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
+        let session = self.host_session(node);
         generation != goal
             && session.is_some_and(|session| session.facts.machine_version.has(Feature::InPlaceUpdates))
             && (self.is_same_guest(vm, generation, goal)
-                || is_running && self.alike(vm, generation, goal).is_some())
+                || is_running && self.in_place_specs(vm, generation, goal).is_some())
     }
 
     /// Whether the VM reaches this generation without a restart or a move.
     pub(crate) fn updates_in_place(&self, id: &VmId, vm: &Vm, goal: GenerationNumber) -> bool {
-        let generation = vm.generations.get(&goal).filter(|_| self.can_adopt(vm, goal));
-        let found = generation.and_then(|generation| Some((generation, self.specs.get(&generation.spec)?)));
-        found.is_some_and(|(generation, spec)| {
-            self.stays(&BTreeMap::from([(id, spec)]), id, &generation.system, spec)
-        })
+        let Some(generation) = vm.generations.get(&goal) else { return false };
+        let Some(spec) = self.specs.get(&generation.spec) else { return false };
+        self.can_adopt(vm, goal) && self.stays(&BTreeMap::from([(id, spec)]), id, &generation.system, spec)
     }
 
     /// The generation with which the VM's unit was started, if that unit may go on as the target generation.
@@ -93,7 +96,7 @@ impl ClusterState {
     pub(crate) fn is_cosmetic(&self, id: &VmId, step: &Step) -> bool {
         let Some((vm, previous)) = self.vms.get(id).zip(step.before) else { return step.is_settings_only };
         let has_same_options = self.check_options(vm, previous) == self.check_options(vm, step.after);
-        let specs = self.alike(vm, previous, step.after);
+        let specs = self.in_place_specs(vm, previous, step.after);
         step.is_settings_only
             || has_same_options
                 && specs.is_some_and(|[before, after]| before != after && before.health == after.health)

@@ -9,7 +9,7 @@ use crate::model::{ClusterState, Vm};
 
 /// The generations of each VM that can be pruned: the unused ones, except the VM's newest `keep` generations.
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
-    let of = |(id, vm): (&VmId, &Vm)| {
+    let of_vm = |(id, vm): (&VmId, &Vm)| {
         let deploying = state.open_step(id).map(|step| step.after);
         let needed = [
             Some(vm.target),
@@ -25,12 +25,15 @@ pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNu
             .map(|number| (id.clone(), number))
             .collect::<Vec<_>>()
     };
-    state.vms.iter().flat_map(of).collect()
+    state.vms.iter().flat_map(of_vm).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use blixard_model::NodeId;
+
     use super::*;
+    use crate::fencing::assignment::assignments_of;
     use crate::fixture::{Cluster, place, report, running, spec, vm};
     use crate::model::HealthStatus;
     use crate::model::command::{Command, Outcome};
@@ -75,12 +78,7 @@ mod tests {
         assert_eq!(cluster.state.specs.len(), specs - 2);
         assert_eq!(cluster.ok(Command::ForgetGenerations { keep: 2 }), Outcome::Unchanged);
         assert_eq!(forgettable(&cluster.state, 2), []);
-        assert_eq!(
-            crate::fencing::assignment::assignments_of(&cluster.state, blixard_model::NodeId(1))
-                .retained
-                .len(),
-            1
-        );
+        assert_eq!(assignments_of(&cluster.state, NodeId(1)).retained.len(), 1);
         assert!(cluster.state.vms.contains_key(&vm("web")));
     }
 }

@@ -6,7 +6,7 @@ use blixard_model::definition::VmKind;
 use blixard_model::{Definition, GenerationNumber, VmId};
 
 use super::retry::{BACKOFF_FIRST_MS, FAILURES_MAX};
-use crate::model::{ClusterState, Feature, Generation, HealthHistory, InPartition, Run, Unplaced, Vm};
+use crate::model::{ClusterState, Feature, Generation, InPartition, Run, Unplaced, Vm};
 
 /// Number of failed starts after which a host failure, such as a missing bridge, causes a rollback.
 const HOST_ATTEMPTS_MAX: u32 = 2;
@@ -26,23 +26,37 @@ pub(crate) enum RollbackObstacle {
 impl RollbackObstacle {
     pub(crate) const ALL: [Self; 5] =
         [Self::WasTask, Self::OtherVolumes, Self::ResourceTaken, Self::HostUnfit, Self::TenantLimits];
+}
 
-    /// Whether this keeps a VM with `spec` from the generation `before`, whose spec is `then`.
-    pub(crate) fn applies(
-        self,
-        state: &ClusterState,
-        id: &VmId,
-        spec: &Definition,
-        before: &Generation,
-        then: &Definition,
-    ) -> bool {
-        let defined = || BTreeMap::from([(id, then)]);
-        match self {
-            Self::WasTask => then.kind != VmKind::Service,
-            Self::OtherVolumes => !state.has_volumes_for_rollback(id, then, spec),
-            Self::ResourceTaken => !state.can_reclaim(id, spec, then),
-            Self::HostUnfit => !state.stays(&defined(), id, &before.system, then),
-            Self::TenantLimits => state.check_tenant_limits(&defined()).is_err(),
+/// Why a VM has no generation to return to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum NoFallback {
+    NotAService,
+    /// The VM sets `update.rollback = false`.
+    Disabled,
+    NeverHealthy,
+}
+
+/// The generation that a service returns to, unless there is an obstacle.
+pub(crate) struct Fallback<'a> {
+    pub(crate) number: GenerationNumber,
+    system: &'a str,
+    pub(crate) spec: &'a Definition,
+    /// The spec that the VM leaves.
+    pub(crate) target_spec: &'a Definition,
+}
+
+impl Fallback<'_> {
+    pub(crate) fn has(&self, obstacle: RollbackObstacle, state: &ClusterState, id: &VmId) -> bool {
+        let defined = || BTreeMap::from([(id, self.spec)]);
+        match obstacle {
+            RollbackObstacle::WasTask => self.spec.kind != VmKind::Service,
+            RollbackObstacle::OtherVolumes => {
+                !state.has_volumes_for_rollback(id, self.spec, self.target_spec)
+            }
+            RollbackObstacle::ResourceTaken => !state.can_reclaim(id, self.target_spec, self.spec),
+            RollbackObstacle::HostUnfit => !state.stays(&defined(), id, self.system, self.spec),
+            RollbackObstacle::TenantLimits => state.check_tenant_limits(&defined()).is_err(),
         }
     }
 }
@@ -84,25 +98,36 @@ impl ClusterState {
         };
         let mut earlier =
             before.into_iter().chain(vm.generations.range(..vm.target).rev().filter(has_same_name));
-        let (&number, found) =
-            earlier.find(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)?;
-        Some((number, found))
+        earlier
+            .find(|(_, generation)| generation.was_healthy())
+            .map(|(&number, generation)| (number, generation))
+    }
+
+    /// The VM's fallback, if automatic rollbacks apply to it.
+    pub(crate) fn rollback_candidate<'a>(
+        &'a self,
+        id: &VmId,
+        vm: &'a Vm,
+    ) -> Result<Fallback<'a>, NoFallback> {
+        let service = self.target_spec(vm).filter(|spec| spec.kind == VmKind::Service);
+        let target_spec = service.ok_or(NoFallback::NotAService)?;
+        if !target_spec.update.rollback {
+            return Err(NoFallback::Disabled);
+        }
+        let (number, generation) = self.fallback(id, vm).ok_or(NoFallback::NeverHealthy)?;
+        let spec = self.specs.get(&generation.spec).ok_or(NoFallback::NeverHealthy)?;
+        Ok(Fallback { number, system: &generation.system, spec, target_spec })
     }
 
     /// The generation that the VM is rolled back to, and whether it keeps running in a partition. It must be able to
     /// run on the VM's current host with the existing volumes.
     pub(crate) fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, InPartition)> {
-        let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
-        if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
+        let is_renaming = self.open_step(id).is_some_and(|step| step.renamed.is_some());
+        if vm.target_was_healthy() || !vm.wanted() || is_renaming {
             return None;
         }
-        if self.open_step(id).is_some_and(|step| step.renamed.is_some()) {
-            return None;
-        }
-        let (to, before) = self.fallback(id, vm)?;
-        let then = self.specs.get(&before.spec)?;
-        let is_possible = spec.kind == VmKind::Service
-            && !RollbackObstacle::ALL.iter().any(|obstacle| obstacle.applies(self, id, spec, before, then));
-        is_possible.then(|| (to, self.partition_rule(id, then, vm.run.host())))
+        let fallback = self.rollback_candidate(id, vm).ok()?;
+        let is_possible = !RollbackObstacle::ALL.into_iter().any(|obstacle| fallback.has(obstacle, self, id));
+        is_possible.then(|| (fallback.number, self.partition_rule(id, fallback.spec, vm.run.host())))
     }
 }

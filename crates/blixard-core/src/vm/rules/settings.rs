@@ -38,10 +38,9 @@ impl ClusterState {
         let has_data = |spec: &Definition| {
             spec.storage().any(|volume| matches!(volume.kind, VolumeKind::Local | VolumeKind::Rbd))
         };
-        let present =
-            self.data.protected.get(current).and_then(|protected| protected.settings.backup.clone());
-        let is_changing = self.open_step(current).is_some()
-            || self.vms.get(current).and_then(|vm| self.target_spec(vm)).is_some_and(has_data);
+        let present = self.data.backup_setting(current).cloned();
+        let is_changing =
+            self.open_step(current).is_some() || self.target_spec_of(current).is_some_and(has_data);
         let backup = match (present, wanted.backup) {
             (Some(present), Some(next)) => Some(Backup {
                 keep: wider(present.keep, next.keep),
@@ -63,10 +62,9 @@ impl ClusterState {
                 Some(step) => step.goal().is_none(),
                 None => vm.rollout.held,
             };
-            votes
-                .entry((is_idle, vm.is_retiring(), generation.settings))
-                .or_insert((0_usize, generation))
-                .0 += 1;
+            let key = (is_idle, vm.is_retiring(), generation.settings);
+            let (count, _) = votes.entry(key).or_insert((0_usize, generation));
+            *count += 1;
         }
         let winner = votes.into_iter().min_by_key(|&((is_idle, is_retiring, _), (count, generation))| {
             (is_idle, is_retiring, Reverse(count), generation.revision)
@@ -80,8 +78,7 @@ impl ClusterState {
         for (id, vm) in self.vms_of_workload(workload) {
             let mut numbers = vec![vm.run.generation(), vm.wanted().then_some(vm.target)];
             if let Some(step) = self.open_step(id).filter(|step| !step.reverts) {
-                let renamed = step.renamed.as_ref().map(|renamed| renamed.generation);
-                numbers.extend([step.before.or(renamed), (!step.is_finished()).then_some(step.after)]);
+                numbers.extend([step.earlier_generation(), (!step.is_finished()).then_some(step.after)]);
             }
             live.extend(numbers.iter().flatten().filter_map(|number| vm.generations.get(number)));
             if self.rollouts.surges.contains_key(id) {
@@ -149,10 +146,8 @@ impl ClusterState {
         let after = Ingress::of(id, next);
         let is_stricter = |site: Site<'_>| {
             let present = before.defined_guards(id, site.port);
-            after
-                .defined_guards(id, site.port)
-                .into_iter()
-                .any(|guard| guard.without(&present, Cover::AsStrict).is_some())
+            let guards = after.defined_guards(id, site.port);
+            guards.into_iter().any(|guard| guard.without(&present, Cover::AsStrict).is_some())
         };
         before.claims().any(is_stricter) || !after.exposures(&before, Cover::AsStrict).is_empty()
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_model::{Definition, GenerationNumber, Sha256Hash, SwitchOrder, VmId};
 
 use super::in_place::guest_view;
-use crate::model::{ClusterState, Feature, HealthHistory, HealthStatus, Phase, Run, Vm};
+use crate::model::{ClusterState, Feature, HealthStatus, Phase, Run, Vm};
 
 /// The keys of a spec that only a restart can change.
 pub(crate) fn boot_view(spec: &Definition) -> Definition {
@@ -18,9 +18,7 @@ pub(crate) fn boot_view(spec: &Definition) -> Definition {
 
 impl ClusterState {
     fn switching_spec(&self, vm: &Vm, number: GenerationNumber) -> Option<&Definition> {
-        self.specs
-            .get(&vm.generations.get(&number)?.spec)
-            .filter(|spec| spec.switches() && self.has(Feature::Switch))
+        self.generation_spec(vm, number).filter(|spec| spec.switches() && self.has(Feature::Switch))
     }
 
     fn boot_key(&self, vm: &Vm, number: GenerationNumber) -> Option<Sha256Hash> {
@@ -51,12 +49,9 @@ impl ClusterState {
 
     /// Whether the VM keeps its traffic during a switch, also back from a failed one, because no replica is sure to serve meanwhile.
     pub(crate) fn serves_during_switch(&self, id: &VmId, vm: &Vm, goal: GenerationNumber) -> bool {
+        let settings = self.rollouts.settings.get(self.workload_of(id));
         self.switches_to(id, vm, goal)
-            && self
-                .rollouts
-                .settings
-                .get(self.workload_of(id))
-                .is_none_or(|settings| settings.replicas <= Some(settings.max_parallel))
+            && settings.is_none_or(|settings| settings.replicas <= Some(settings.max_parallel))
     }
 
     /// Why a VM with the strategy restarts for this generation.
@@ -93,16 +88,14 @@ impl ClusterState {
         Some(SwitchOrder {
             boot_key,
             may_switch: is_booted && !self.rolls_data_back(id),
-            is_proven: vm.target_generation()?.health_history == HealthHistory::EverHealthy,
+            is_proven: vm.target_generation()?.was_healthy(),
         })
     }
 
     /// The number of uses of `deploy --restart`, for the next generation of a VM or group.
     pub fn forced_restarts(&self, workload: &VmId, forces_another: bool) -> u64 {
         let specs = self.members_of(workload).into_iter().filter_map(|(_, vm)| self.target_spec(vm));
-        specs
-            .map(|spec| spec.forced_restarts)
-            .max()
-            .map_or(0, |count| count.saturating_add(forces_another.into()))
+        let count = specs.map(|spec| spec.forced_restarts).max();
+        count.map_or(0, |count| count.saturating_add(forces_another.into()))
     }
 }

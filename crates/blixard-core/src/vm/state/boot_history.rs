@@ -3,7 +3,7 @@
 use blixard_model::{GenerationNumber, VmId};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterState, HealthHistory, HealthStatus, Phase, Run, Vm, VmReport};
+use crate::model::{ClusterState, HealthStatus, Phase, Run, Vm, VmReport};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -60,9 +60,9 @@ impl Vm {
     }
 
     fn has_booted(&self, number: GenerationNumber) -> bool {
-        self.generations.get(&number).is_some_and(|generation| {
-            generation.health_history == HealthHistory::EverHealthy
-                && generation.boot_history == BootHistory::Booted
+        let generation = self.generations.get(&number);
+        generation.is_some_and(|generation| {
+            generation.was_healthy() && generation.boot_history == BootHistory::Booted
         })
     }
 

@@ -62,31 +62,8 @@ pub(crate) fn without_console(reason: &str) -> String {
     first_line(reason).chars().take(RECORDED_REASON_MAX).collect()
 }
 
-impl Vm {
-    /// The exit status of the VM's last run, if it has succeeded or failed and the status is known.
-    pub fn exit_status(&self) -> Option<i32> {
-        match &self.run {
-            Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
-            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => reason.exit_status(),
-            _ => None,
-        }
-    }
-}
-
 /// The placeholder generation number in a host's report about a VM that it was asked to stop.
 pub(crate) const STOPPED_ON_REQUEST: GenerationNumber = GenerationNumber(0);
-
-impl Vm {
-    /// Why the guest was killed, if the VM has no host and its last stop was a kill.
-    pub fn kill_reason(&self) -> Option<&str> {
-        match &self.run {
-            Run::Unplaced { why: Unplaced::Failed { reason, generation: STOPPED_ON_REQUEST, .. } } => {
-                Some(reason)
-            }
-            _ => None,
-        }
-    }
-}
 
 impl EventKind {
     /// Why the guest was killed, if this event records a stop that was a kill.
@@ -103,22 +80,43 @@ pub const CRASH_LOOP_COUNT: usize = 4;
 pub const CRASH_LOOP_MS: u64 = 15 * 60_000;
 
 impl Vm {
+    /// The exit status of the VM's last run, if it has succeeded or failed and the status is known.
+    pub fn exit_status(&self) -> Option<i32> {
+        match &self.run {
+            Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
+            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => reason.exit_status(),
+            _ => None,
+        }
+    }
+
+    /// Why the guest was killed, if the VM has no host and its last stop was a kill.
+    pub fn kill_reason(&self) -> Option<&str> {
+        match &self.run {
+            Run::Unplaced { why: Unplaced::Failed { reason, generation: STOPPED_ON_REQUEST, .. } } => {
+                Some(reason)
+            }
+            _ => None,
+        }
+    }
+
     /// Call this before the phase changes.
-    pub(crate) fn record_exit(&mut self, of: GenerationNumber, at: UnixMillis) {
+    pub(crate) fn record_exit(&mut self, exited: GenerationNumber, at: UnixMillis) {
         let Run::Placed { phase: Phase::Running { generation, health }, .. } = &self.run else { return };
-        if *generation == of
+        if *generation == exited
             && *health != HealthStatus::Pending
             && !health.is_paused()
             && self.should_keep_placement()
         {
-            self.exits.insert(0, (of, at));
+            self.exits.insert(0, (exited, at));
             self.exits.truncate(CRASH_LOOP_COUNT);
         }
     }
 
     pub fn keeps_crashing(&self, now: UnixMillis) -> bool {
-        let recent =
-            self.exits.iter().filter(|(of, at)| *of == self.target && at.is_recent(now, CRASH_LOOP_MS));
+        let recent = self
+            .exits
+            .iter()
+            .filter(|(exited, at)| *exited == self.target && at.is_recent(now, CRASH_LOOP_MS));
         recent.count() == CRASH_LOOP_COUNT
     }
 }
@@ -126,8 +124,10 @@ impl Vm {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fencing::assignment::Intent;
     use crate::fixture::{Cluster, desired, failed, place, report, restart, spec, starting, vm};
     use crate::model::Desired;
+    use crate::model::command::Command;
     use crate::scheduler;
 
     fn started() -> Cluster {
@@ -170,27 +170,21 @@ mod tests {
 
     #[test]
     fn forced_stop_applies_until_next_start() {
-        use crate::fencing::assignment::{Intent, assignments_of};
-        let intent = |cluster: &Cluster| {
-            assignments_of(&cluster.state, blixard_model::NodeId(1)).assignments[&vm("web")].intent.clone()
-        };
         let mut cluster = started();
         cluster.ok(desired("web", Desired::Stopped));
-        cluster.ok(crate::model::command::Command::KillVm { vm: vm("web") });
-        assert_eq!(intent(&cluster), Intent::Kill);
+        cluster.ok(Command::KillVm { vm: vm("web") });
+        assert_eq!(cluster.intent_on(1, "web"), Intent::Kill);
         cluster.ok(desired("web", Desired::Running));
         cluster.ok(desired("web", Desired::Stopped));
-        assert_eq!(intent(&cluster), Intent::Stop);
+        assert_eq!(cluster.intent_on(1, "web"), Intent::Stop);
     }
 
     #[test]
     fn forced_stop_during_restart_leaves_vm_stopped() {
-        use crate::fencing::assignment::{Intent, assignments_of};
         let mut cluster = started();
         cluster.ok(restart("web"));
-        cluster.ok(crate::model::command::Command::KillVm { vm: vm("web") });
-        let assigned = assignments_of(&cluster.state, blixard_model::NodeId(1));
-        assert_eq!(assigned.assignments[&vm("web")].intent, Intent::Kill);
+        cluster.ok(Command::KillVm { vm: vm("web") });
+        assert_eq!(cluster.intent_on(1, "web"), Intent::Kill);
         // The graceful shutdown timed out before the host received the forced stop.
         cluster.ok(report(1, "web", 1, failed(0, &kill_report("timeout"))));
         assert!(!cluster.vm("web").wanted());

@@ -193,7 +193,7 @@ fn names(vms: &[VmId]) -> String {
 fn count(volumes: &[VolumeName]) -> String {
     match volumes {
         [] => "writable shares are".to_owned(),
-        [one] => format!("volume {one} is"),
+        [volume] => format!("volume {volume} is"),
         more => {
             let names: Vec<_> = more.iter().map(VolumeName::as_str).collect();
             format!("volumes {} are", names.join(", "))

@@ -6,7 +6,7 @@ use blixard_model::definition::{CheckOptions, Protocol};
 use blixard_model::settings::Rollout;
 use blixard_model::{Definition, GenerationNumber, Settings, VmId};
 
-use crate::model::{ClusterState, Feature, Generation, HealthHistory, Vm};
+use crate::model::{ClusterState, Feature, Generation, Vm};
 
 static DEFAULT: LazyLock<Settings> = LazyLock::new(Settings::default);
 
@@ -24,11 +24,9 @@ impl Generation {
 impl Vm {
     /// Whether the VM has been healthy under its present name.
     pub(crate) fn has_been_healthy(&self) -> bool {
-        let mut deployed = self
-            .generations
-            .iter()
-            .filter(|(number, generation)| generation.former.is_none() || **number == self.target);
-        deployed.any(|(_, generation)| generation.health_history == HealthHistory::EverHealthy)
+        self.generations.iter().any(|(number, generation)| {
+            (generation.former.is_none() || *number == self.target) && generation.was_healthy()
+        })
     }
 }
 
@@ -67,9 +65,8 @@ impl ClusterState {
     /// Whether two generations differ at most in settings that their host does not receive.
     pub(crate) fn is_same_guest(&self, vm: &Vm, first: GenerationNumber, second: GenerationNumber) -> bool {
         let guest = |number| {
-            vm.generations
-                .get(&number)
-                .map(|generation| (&generation.closure, generation.spec, generation.secrets_at))
+            let generation = vm.generations.get(&number)?;
+            Some((&generation.closure, generation.spec, generation.secrets_at))
         };
         self.has(Feature::SettingsHistory)
             && guest(first).is_some()

@@ -27,9 +27,7 @@ fn cluster() -> Cluster {
     for node in [1, 2] {
         cluster.ok(session(node, 1, NodeFacts { disk_mib: Some(100), ..facts(1000) }));
     }
-    cluster.deploy("db", "a", with_disk(60));
-    cluster.ok(place("db", 1, 1));
-    cluster.ok(report(1, "db", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("db", 1, with_disk(60));
     cluster.ok(lost(1));
     cluster.ok(forget_volumes("db", None));
     cluster.ok(place("db", 2, 2));
@@ -60,8 +58,8 @@ fn abandoned_volume_uses_space_until_deleted() {
     assert_matches!(in_use, Err(Rejection::Volume(VolumeRejection::InUse { .. })));
     cluster.ok(delete_instance(1));
     assert_eq!(cluster.ok(delete_instance(1)), Outcome::Unchanged);
-    let told = assignments_of(&cluster.state, NodeId(1)).deleted_volumes;
-    assert_eq!(told, [(vm("db"), [("data".parse().unwrap(), Epoch(1))].into())].into());
+    let ordered = assignments_of(&cluster.state, NodeId(1)).deleted_volumes;
+    assert_eq!(ordered, [(vm("db"), [("data".parse().unwrap(), Epoch(1))].into())].into());
     assert_eq!(assignments_of(&cluster.state, NodeId(2)).deleted_volumes, [].into());
     cluster.ok(volume_gone(1, "db", "data", 1));
     assert_eq!((used(&cluster, 1), used(&cluster, 2)), (0, 60));

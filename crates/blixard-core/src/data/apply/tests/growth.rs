@@ -7,19 +7,12 @@ use crate::fencing::assignment::Intent;
 use crate::ports::meter::{Inodes, VolumeReading};
 
 fn with_growing_volume() -> Cluster {
-    let mut cluster = Cluster::with_hosts(&[(1, 1024)]);
     let runner = RunnerFacts { growing_volume: "data".parse().ok(), ..RunnerFacts::default() };
-    cluster.deploy("db", "one", Definition { runner, ..database() });
-    cluster.boot("db", 1, HealthStatus::Healthy);
-    cluster
-}
-
-fn from_host(report: DataReport) -> Command {
-    Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report })
+    booted(&[(1, 1024)], Definition { runner, ..database() })
 }
 
 fn filling(size_mib: u64) -> Command {
-    from_host(DataReport::Filling { vm: vm("db"), size_mib })
+    data_report(1, DataReport::Filling { vm: vm("db"), size_mib })
 }
 
 fn ordered_mib(cluster: &Cluster) -> u64 {
@@ -32,8 +25,7 @@ fn filling_volume_doubles_once_without_a_generation() {
     cluster.ok(filling(100));
     cluster.refuses(filling(100), "outdated");
     assert_eq!((ordered_mib(&cluster), cluster.vm("db").target.0), (200, 1));
-    let intent = &assignments_of(&cluster.state, NodeId(1)).assignments[&vm("db")].intent;
-    assert_matches!(intent, Intent::Run(run) if run.spec.disks[0].size_mib == 200);
+    assert_matches!(cluster.intent_on(1, "db"), Intent::Run(run) if run.spec.disks[0].size_mib == 200);
 }
 
 #[test]

@@ -6,13 +6,14 @@ use blixard_model::VolumeId;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::deploy::tests::evaluated_vm;
 use crate::deploy::validate::{self, ValidatedVm};
 use crate::deploy::{dry_run, losses, notes, references, renames, replicas};
-use crate::fixture::{SYSTEM, closure, store_path};
+use crate::fixture::closure;
 use crate::model::command::{Deploy, RolloutCommand, VmDefinition};
 use crate::model::rejection::Rejection;
 use crate::model::{Deletion, Feature};
-use crate::ports::nix::{EvaluatedVm, FlakeOutput};
+use crate::ports::nix::EvaluatedVm;
 
 /// A VM's name, its runner, and the keys of its spec.
 pub(super) type Written<'a> = (&'a str, &'a str, Value);
@@ -22,14 +23,7 @@ fn evaluated((name, runner, mut spec): Written<'_>) -> EvaluatedVm {
     if spec["resources"].is_null() {
         spec["resources"] = json!({ "vcpus": 1, "memoryMib": 64 });
     }
-    EvaluatedVm {
-        output: FlakeOutput::Microvms,
-        attribute: name.to_owned(),
-        drv: store_path(&format!("{runner}.drv")),
-        out: store_path(runner),
-        system: SYSTEM.to_owned(),
-        spec,
-    }
+    evaluated_vm(name, runner, spec)
 }
 
 pub(super) fn is_valid(vms: &[Written<'_>]) -> bool {
@@ -49,7 +43,7 @@ impl Cluster {
             closure: closure(validated.out.as_str().split_once('-').unwrap().1),
             ..definition(&validated.vm.to_string(), "runner", validated.spec.clone())
         };
-        let Command::Deploy(mut command) = deploy(vms.iter().map(define).collect()) else { panic!() };
+        let mut command = deploy_of(vms.iter().map(define).collect());
         let (rollout, state) = (&mut command.rollout, &self.state);
         *rollout = replicas::rollout(&units);
         let specs: BTreeMap<_, _> = vms.iter().map(|validated| (&validated.vm, &validated.spec)).collect();
@@ -65,7 +59,9 @@ impl Cluster {
             rollout.data.pruned = renames::surplus(state, &renames, &absent);
             rollout.data.renames = renames;
 
-            rollout.data.pruned.extend(absent.iter().filter(|_| prunes).cloned());
+            if prunes {
+                rollout.data.pruned.extend(absent.iter().cloned());
+            }
         }
         let then = state.before_checks(&specs, rollout, (&command.source).into())?;
         crate::rules::refuse_first(state.sign_in_refusals(&specs, rollout))?;
@@ -91,15 +87,8 @@ impl Cluster {
     /// Boots a VM on the first host, and lets its deployment go on.
     #[track_caller]
     pub(super) fn prove(&mut self, name: &str, is_healthy: bool) {
-        self.boot(
-            name,
-            1,
-            if is_healthy {
-                HealthStatus::Healthy
-            } else {
-                HealthStatus::Unhealthy { reason: "broken".into() }
-            },
-        );
+        let broken = HealthStatus::Unhealthy { reason: "broken".into() };
+        self.boot(name, 1, if is_healthy { HealthStatus::Healthy } else { broken });
         self.ok(Command::Rollout(RolloutCommand::Advance));
     }
 
@@ -107,12 +96,7 @@ impl Cluster {
     fn finish_rename(&mut self, name: &str) {
         let open = &self.state.data.operations[&vm(name)];
         assert!(open.is_rename());
-        let report = DataReport::Phase {
-            operation: open.id,
-            phase: open.phase,
-            status: PhaseStatus::Done(PhaseResult::default()),
-        };
-        self.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+        self.ok(report_on(1, open, done()));
     }
 
     fn is_deleted(&self, name: &str) -> bool {
@@ -120,9 +104,8 @@ impl Cluster {
     }
 
     fn volume_names(&self) -> Vec<String> {
-        self.state
-            .volumes
-            .iter()
+        let volumes = self.state.volumes.iter();
+        volumes
             .flat_map(|(id, volumes)| volumes.keys().map(move |name| format!("{}:{name}", id.name())))
             .collect()
     }
@@ -261,11 +244,8 @@ fn volume_is_renamed_back_with_its_generation() {
 #[test]
 fn rename_without_its_option_warns_and_stays_a_problem() {
     let mut cluster = running_with(with_volume("data", [None, None]));
-    assert!(
-        cluster
-            .push(&[("pg", "two", with_volume("data", [None, None]))])
-            .ends_with(r#"set `renamedFrom = "db"` on the VM"#)
-    );
+    let notes = cluster.push(&[("pg", "two", with_volume("data", [None, None]))]);
+    assert!(notes.ends_with(r#"set `renamedFrom = "db"` on the VM"#), "{notes}");
     cluster.prove("pg", true);
     cluster.halt("db");
     assert_eq!(cluster.problems(Kind::Data).len(), 1);

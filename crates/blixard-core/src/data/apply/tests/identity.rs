@@ -17,10 +17,8 @@ fn choose(choice: DataChoice) -> Command {
 
 fn recover(cluster: &mut Cluster) {
     let stamp = LeaderStamp { incarnation: Incarnation(2), term: 1 };
-    cluster.ok(Command::Fence(FenceCommand::BeginIncarnation {
-        incarnation: stamp.incarnation,
-        survivor: None,
-    }));
+    cluster
+        .ok(Command::Fence(FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: None }));
     cluster.ok(Command::Fence(FenceCommand::EndQuarantine { stamp }));
     for node in [1, 2] {
         cluster.ok(session(node, 1, facts(1024)));
@@ -38,7 +36,7 @@ fn newer_instance_on_a_rejoined_host_stops_the_vm() {
         identity: None,
     };
     let report = DataReport::Inventory(vec![image("data"), image("log")]);
-    let inventory = Command::Data(DataCommand::Report { node: NodeId(2), daemon: daemon(2, 1), report });
+    let inventory = data_report(2, report);
     cluster.ok(inventory.clone());
     assert!(!cluster.vm("db").should_keep_placement());
     cluster.halt("db");
@@ -95,10 +93,7 @@ fn every_host_knows_of_earlier_backups_and_hints_give_their_age() {
     cluster.add_repository();
     cluster.deploy_protected("one", r#"{"backup":{"to":"offsite"}}"#);
     for has_backups in [false, true] {
-        cluster.ok(begin(OperationRequest::Backup {
-            repository: "offsite".parse().unwrap(),
-            initializes: false,
-        }));
+        cluster.ok(back_up());
         cluster.finish(OperationPhase::Copying);
         assert_matches!(
             &cluster.orders(1).operations[&vm("db")].step,
@@ -108,12 +103,8 @@ fn every_host_knows_of_earlier_backups_and_hints_give_their_age() {
     }
     cluster.ok(lost(1));
     cluster.at.0 += 5 * 3_600_000;
-    assert!(
-        cluster
-            .waiting("db")
-            .unwrap()
-            .contains("`blixard backup restore default/db` (its last backup is 5 hours old), or")
-    );
+    let reason = cluster.waiting("db").unwrap();
+    assert!(reason.contains("`blixard backup restore default/db` (its last backup is 5 hours old), or"));
 }
 
 #[test]

@@ -108,7 +108,7 @@ impl World {
     /// Returns whether the command was accepted.
     fn submit(&mut self, command: Command) -> bool {
         let outgoing: Vec<_> = self.cluster.state.rollouts.pruned.clone().into_iter().collect();
-        let is_users = matches!(command, Command::DeleteVm { .. } | Command::Deploy(_));
+        let is_requested = matches!(command, Command::DeleteVm { .. } | Command::Deploy(_));
         let outcome = self.cluster.apply(command);
         if matches!(outcome, Ok(Outcome::Changed { .. })) && self.cluster.state.has(Feature::DataIdentity) {
             assert!(
@@ -117,8 +117,10 @@ impl World {
                 self.trace
             );
         }
-        for (id, number) in outgoing.iter().filter(|_| !is_users) {
-            self.oracle.check_pruning(&self.cluster.state, id, *number);
+        if !is_requested {
+            for (id, number) in &outgoing {
+                self.oracle.check_pruning(&self.cluster.state, id, *number);
+            }
         }
         outcome.is_ok()
     }
@@ -127,14 +129,7 @@ impl World {
     fn tick(&mut self) {
         self.cluster.at.0 += 5000;
         let (state, now) = (&self.cluster.state, self.cluster.at);
-        let placements = crate::scheduler::plan(state, now).placements.into_iter();
-        let mut commands: Vec<_> = placements
-            .map(|placement| Command::Place {
-                vm: placement.vm,
-                node: placement.node,
-                epoch: placement.epoch,
-            })
-            .collect();
+        let mut commands = self.cluster.placement_commands(now);
         let drain = crate::scheduler::drain::plan(state, now);
         commands.extend(drain.operations.into_iter().map(|(vm, operation)| {
             Command::Data(DataCommand::Begin { vm, request: OperationRequest::Move(operation) })

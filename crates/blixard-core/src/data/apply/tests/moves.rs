@@ -27,10 +27,7 @@ fn movable() -> Definition {
 }
 
 fn running_with(spec: Definition) -> Cluster {
-    let mut cluster = Cluster::with_hosts(&[(1, 1024), (2, 1024)]);
-    cluster.deploy("db", "one", spec);
-    cluster.boot("db", 1, HealthStatus::Healthy);
-    cluster
+    booted(&[(1, 1024), (2, 1024)], spec)
 }
 
 fn move_to(node: u64, live: Option<bool>) -> Command {
@@ -45,15 +42,13 @@ fn in_phase(phase: OperationPhase) -> Cluster {
     cluster
 }
 
-fn drain_of_first(moves_volumes: bool) -> Command {
+pub(super) fn drain_of_first(moves_volumes: bool) -> Command {
     Command::Fence(FenceCommand::Drain { node: NodeId(1), max_parallel: 1, within_ms: None, moves_volumes })
 }
 
 impl Cluster {
     fn move_report(&self, node: u64, status: PhaseStatus) -> Command {
-        let report =
-            DataReport::Phase { operation: self.operation().id, phase: self.operation().phase, status };
-        Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node, 1), report })
+        report_on(node, self.operation(), status)
     }
 
     /// Plays both hosts, and returns the phases that they have completed.
@@ -61,16 +56,16 @@ impl Cluster {
         let mut phases = Vec::new();
         while let Some(open) = self.state.data.operations.get(&vm("db")).filter(|open| open.phase != last) {
             let (phase, moved) = (open.phase, open.as_move().unwrap().clone());
-            let done = |node: NodeId| self.move_report(node.0, PhaseStatus::Done(PhaseResult::default()));
+            let done_on = |node: NodeId| self.move_report(node.0, done());
             let report = match phase {
-                Preparing => done(moved.to),
+                Preparing => done_on(moved.to),
                 Fetching => report(moved.to.0, "db", moved.epoch.0, copied(1, None)),
                 Comparing => {
                     self.ok(self.move_report(moved.from.0, PhaseStatus::Done(equal_closure())));
                     self.move_report(moved.to.0, PhaseStatus::Done(equal_closure()))
                 }
                 Starting => report(moved.to.0, "db", moved.epoch.0, starting(1)),
-                _ if moved.method.transfer_phases().contains(&phase) => done(moved.from),
+                _ if moved.method.transfer_phases().contains(&phase) => done_on(moved.from),
                 _ => report(moved.from.0, "db", self.vm("db").current_epoch().0, VmReport::Stopped),
             };
             self.ok(report);
@@ -158,10 +153,9 @@ fn stopped_and_deleted_vms_move_without_a_start() {
         cluster.refuses(move_to(2, Some(true)), "it is not running");
         cluster.ok(move_to(2, None));
         cluster.move_until(Booting);
-        assert_eq!(
-            (cluster.result(), cluster.current().0, cluster.intent(2)),
-            (OperationResult::Succeeded, 2, None)
-        );
+        assert_eq!(cluster.result(), OperationResult::Succeeded);
+        assert_eq!(cluster.current().0, 2);
+        assert_eq!(cluster.intent(2), None);
         assert_eq!(cluster.deleted(1), [0_u64; 0]);
     }
 }
@@ -240,7 +234,7 @@ fn stop_deployment_and_crash_end_a_move() {
         (report(1, "db", 1, failed(1, "it has crashed")), "the VM has exited"),
     ] {
         let mut cluster = reached.clone();
-        let late = cluster.move_report(1, PhaseStatus::Done(PhaseResult::default()));
+        let late = cluster.move_report(1, done());
         cluster.ok(command);
         cluster.check_aborted(words);
         cluster.refuses(late, "outdated");
@@ -251,17 +245,12 @@ fn stop_deployment_and_crash_end_a_move() {
 fn change_of_settings_does_not_end_a_move() {
     for phase in LIVE {
         let mut cluster = in_phase(phase);
-        let Command::Deploy(mut command) = deploy(vec![definition("db", "one", movable())]) else { panic!() };
+        let mut command = deploy_of(vec![definition("db", "one", movable())]);
         command.rollout.settings.insert(vm("db"), Rollout { max_parallel: 2, ..Rollout::default() });
         cluster.ok(Command::Deploy(command));
         assert_eq!(cluster.vm("db").target.0, 2, "{phase:?}");
         cluster.move_until(Switching);
-        let on_target = |cluster: &Cluster| match assignments_of(&cluster.state, NodeId(2))
-            .assignments
-            .remove(&vm("db"))
-            .unwrap()
-            .intent
-        {
+        let on_target = |cluster: &Cluster| match cluster.intent_on(2, "db") {
             Intent::Receive(run) | Intent::Run(run) => {
                 (run.generation.0, run.continues.map(|number| number.0))
             }

@@ -21,11 +21,7 @@ fn cluster() -> Cluster {
 }
 
 fn granted(cluster: &Cluster, node: u64) -> crate::fencing::assignment::VolumeInstance {
-    let Intent::Run(mut run) =
-        assignments_of(&cluster.state, NodeId(node)).assignments.remove(&vm("db")).unwrap().intent
-    else {
-        panic!("the VM does not run")
-    };
+    let Intent::Run(mut run) = cluster.intent_on(node, "db") else { panic!("the VM does not run") };
     run.volumes.pop_first().unwrap().1
 }
 
@@ -34,10 +30,8 @@ fn vm_fails_over_with_the_same_image_and_uses_no_disk() {
     let mut cluster = cluster();
     let before = granted(&cluster, 1);
     assert!(before.rbd.as_ref().is_some_and(|image| image.starts_with("default.db.data.1.")), "{before:?}");
-    assert_eq!(
-        (cluster.state.usage(NodeId(1)).disk_mib, cluster.state.tenant_use()[vm("db").tenant()].disk_mib),
-        (0, 100)
-    );
+    assert_eq!(cluster.state.usage(NodeId(1)).disk_mib, 0);
+    assert_eq!(cluster.state.tenant_use()[vm("db").tenant()].disk_mib, 100);
     cluster.ok(lost(1));
     assert_eq!(scheduler::plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
     cluster.boot("db", 2, HealthStatus::Healthy);
@@ -54,8 +48,7 @@ fn kind_of_a_volume_never_changes() {
 #[test]
 fn another_host_copies_and_deletes_the_volume_of_a_lost_one() {
     let mut cluster = cluster();
-    cluster.ok(desired("db", Desired::Stopped));
-    cluster.halt("db");
+    cluster.stop_db();
     let mut deleting = cluster.clone();
     cluster.ok(crate::fixture::register(4, &[crate::model::Role::Server]));
     cluster.ok(Command::Membership(MembershipCommand::RemoveNode { node: NodeId(1) }));
@@ -68,7 +61,7 @@ fn another_host_copies_and_deletes_the_volume_of_a_lost_one() {
     deleting.ok(delete_volume("db:data"));
     let (_, (volume, instance)) = deleting.orders(2).deleted_rbd.pop_first().unwrap();
     let report = DataReport::RbdGone { volume, instance };
-    deleting.ok(Command::Data(DataCommand::Report { node: NodeId(2), daemon: daemon(2, 1), report }));
+    deleting.ok(data_report(2, report));
     assert!(deleting.state.volumes.is_empty());
 }
 

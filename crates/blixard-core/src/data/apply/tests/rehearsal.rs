@@ -5,8 +5,7 @@ use blixard_model::definition::CheckTarget;
 use super::*;
 
 fn rehearse(spec: Definition) -> Command {
-    let Command::Deploy(command) = deploy(vec![definition("db", "two", spec)]) else { panic!() };
-    Command::Rehearse(command)
+    Command::Rehearse(deploy_of(vec![definition("db", "two", spec)]))
 }
 
 #[test]

@@ -20,6 +20,14 @@ pub(super) fn download(node: u64, image: &str) -> Download {
     Download { backup, volumes: [("data".parse().unwrap(), data)].into(), node: NodeId(node) }
 }
 
+/// Restores both volumes of `db`. `image` is the file of the first.
+pub(super) fn whole_backup(node: u64, image: &str, log_mib: u64) -> Command {
+    let mut whole = download(node, image);
+    let log = Image { image: "log.img".to_owned(), size_mib: log_mib, instance: Epoch(0) };
+    whole.volumes.insert("log".parse().unwrap(), log);
+    begin(OperationRequest::RestoreBackup(whole))
+}
+
 impl Cluster {
     pub(super) fn restore(&mut self, name: &str) {
         self.ok(request(name));
@@ -27,6 +35,16 @@ impl Cluster {
         self.halt("db");
         self.finish(OperationPhase::Installing);
     }
+}
+
+/// Operation 2 installs the snapshot `a`, and keeps `before-restore-2`.
+fn committed() -> Cluster {
+    let mut cluster = cluster();
+    cluster.take_snapshot("a");
+    cluster.ok(request("a"));
+    cluster.finish(OperationPhase::Copying);
+    cluster.halt("db");
+    cluster
 }
 
 #[test]
@@ -38,10 +56,8 @@ fn restore_stops_the_vm_last_and_keeps_the_replaced_images() {
     cluster.deploy("db", "one", larger);
     cluster.ok(request("a"));
     assert!(cluster.vm("db").should_keep_placement());
-    cluster.refuses(
-        Command::Data(DataCommand::DeleteSnapshot { vm: vm("db"), name: "a".parse().unwrap() }),
-        "in use",
-    );
+    let delete = DataCommand::DeleteSnapshot { vm: vm("db"), name: "a".parse().unwrap() };
+    cluster.refuses(Command::Data(delete), "in use");
     cluster.finish(OperationPhase::Copying);
     // A stop and a start would otherwise withdraw the restart.
     cluster.ok(desired("db", Desired::Stopped));
@@ -59,11 +75,7 @@ fn restore_stops_the_vm_last_and_keeps_the_replaced_images() {
 
 #[test]
 fn abandoning_the_volumes_ends_a_committed_restore() {
-    let mut cluster = cluster();
-    cluster.take_snapshot("a");
-    cluster.ok(request("a"));
-    cluster.finish(OperationPhase::Copying);
-    cluster.halt("db");
+    let mut cluster = committed();
     cluster.ok(forget_volumes("db", None));
     assert_eq!(
         cluster.result().reason(),
@@ -75,11 +87,7 @@ fn abandoning_the_volumes_ends_a_committed_restore() {
 
 #[test]
 fn missing_images_are_not_recorded_as_kept() {
-    let mut cluster = cluster();
-    cluster.take_snapshot("a");
-    cluster.ok(request("a"));
-    cluster.finish(OperationPhase::Copying);
-    cluster.halt("db");
+    let mut cluster = committed();
     let missing = cluster.operation().volumes.keys().cloned().collect();
     cluster.ok(cluster.phase_report(PhaseStatus::Done(PhaseResult { missing, ..PhaseResult::default() })));
     assert_eq!(cluster.snapshots(), ["a"]);
@@ -90,13 +98,9 @@ fn restore_on_another_host_abandons_the_old_volumes() {
     let mut cluster = cluster();
     cluster.add_repository();
     cluster.refuses(begin(OperationRequest::RestoreBackup(download(2, "../x"))), "invalid");
-    let mut whole = download(2, "other.img");
-    cluster.refuses(begin(OperationRequest::RestoreBackup(whole.clone())), "lacks volume default/db:log");
-    whole.volumes.insert(
-        "log".parse().unwrap(),
-        Image { image: "log.img".to_owned(), size_mib: 1, instance: Epoch(0) },
-    );
-    cluster.ok(begin(OperationRequest::RestoreBackup(whole)));
+    let partial = begin(OperationRequest::RestoreBackup(download(2, "other.img")));
+    cluster.refuses(partial, "lacks volume default/db:log");
+    cluster.ok(whole_backup(2, "other.img", 1));
     cluster.finish(OperationPhase::Copying);
     cluster.halt("db");
     cluster.finish(OperationPhase::Installing);
@@ -114,7 +118,6 @@ fn vm_that_is_deployed_during_its_restore_waits_for_the_data() {
     cluster.ok(begin(OperationRequest::RestoreBackup(download(2, "data.img"))));
     cluster.deploy("db", "one", database());
     assert_eq!(cluster.waiting("db").unwrap(), "waiting for restore 1");
-    cluster.finish(OperationPhase::Copying);
-    cluster.finish(OperationPhase::Installing);
+    cluster.copy_and_install();
     assert_eq!(scheduler::plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
 }

@@ -82,11 +82,9 @@ fn local_backup_protects_only_from_another_disk_of_a_present_host() {
             .ok(cluster.phase_report(PhaseStatus::Done(PhaseResult { uploaded, ..PhaseResult::default() })));
         assert_eq!(cluster.health(60), health);
         let mut moved = cluster.state.clone();
-        moved
-            .volumes
-            .values_mut()
-            .flat_map(|all| all.values_mut())
-            .for_each(|volume| volume.node = NodeId(2));
+        for volume in moved.volumes.values_mut().flat_map(|all| all.values_mut()) {
+            volume.node = NodeId(2);
+        }
         let hint =
             crate::vm::state::pending::restore_hint(&vm("db"), &moved.last_backup(&vm("db"), minute(60)));
         assert_eq!(hint.contains("restore default/db --node n1`"), medium.is_some(), "{hint}");
@@ -100,15 +98,11 @@ fn local_backup_protects_only_from_another_disk_of_a_present_host() {
 fn repositories_alone_do_not_turn_access_control_on() {
     let mut cluster = protected();
     assert!(cluster.state.access.policy.is_none());
-    cluster.refuses(
-        Command::Secret(SecretCommand::Delete { id: "restic".parse().unwrap() }),
-        "opens a backup repository",
-    );
+    let delete = Command::Secret(SecretCommand::Delete { id: "restic".parse().unwrap() });
+    cluster.refuses(delete, "opens a backup repository");
     let request = OperationRequest::Backup { repository: "offsite".parse().unwrap(), initializes: false };
-    cluster.refuses(
-        Command::Data(DataCommand::Begin { vm: vm("shop/db"), request }),
-        "tenant shop has no backup repository",
-    );
+    let of_shop = Command::Data(DataCommand::Begin { vm: vm("shop/db"), request });
+    cluster.refuses(of_shop, "tenant shop has no backup repository");
     cluster.ok(policy(r#"{"users":{"ci":{}}}"#));
     cluster.add_repository();
     assert!(cluster.state.access.policy.is_some());

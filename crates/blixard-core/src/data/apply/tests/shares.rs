@@ -2,17 +2,19 @@
 
 use std::assert_matches;
 
+use blixard_model::Epoch;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::model::command::{FenceCommand, MoveRequest};
+use crate::data::state::Image;
+use crate::model::command::MoveRequest;
 use crate::model::{DataChange, DirectoryUse, EventKind, InPartition};
 use crate::ports::meter::Inodes;
 use crate::problems::{Kind, NodeMeasurement, Observation, Space};
 
 fn portable(node: u64, directories: &[&str]) -> Command {
     let report = DataReport::Portable(directories.iter().map(|&directory| directory.to_owned()).collect());
-    Command::Data(DataCommand::Report { node: NodeId(node), daemon: daemon(node, 1), report })
+    data_report(node, report)
 }
 
 /// `db` runs on the first of two hosts that share `/srv`. Without `reported`, they have not been upgraded.
@@ -45,14 +47,8 @@ fn only_a_share_with_local_data_pins_and_prevents_a_surge() {
         let cluster = sharing(Some(reported), is_disposable, keys);
         let state = &cluster.state;
         let db = cluster.vm("db");
-        assert_eq!(
-            (
-                state.target_share_pin(&vm("db")).is_some(),
-                db.in_partition,
-                state.moves_by_surge(&vm("db"), db)
-            ),
-            expected
-        );
+        let is_pinned = state.target_share_pin(&vm("db")).is_some();
+        assert_eq!((is_pinned, db.in_partition, state.moves_by_surge(&vm("db"), db)), expected);
     }
 }
 
@@ -60,12 +56,7 @@ fn only_a_share_with_local_data_pins_and_prevents_a_surge() {
 fn drain_and_move_leave_a_vm_with_its_share() {
     for moves_volumes in [false, true] {
         let mut cluster = sharing(Some(&[]), false, json!({}));
-        cluster.ok(Command::Fence(FenceCommand::Drain {
-            node: NodeId(1),
-            max_parallel: 1,
-            within_ms: None,
-            moves_volumes,
-        }));
+        cluster.ok(moves::drain_of_first(moves_volumes));
         let plan = scheduler::drain::plan(&cluster.state, cluster.at);
         assert!(plan.staying[&vm("db")].is_lasting() && plan.moves.is_empty() && plan.operations.is_empty());
         let request = MoveRequest { to: NodeId(2), live: None, is_drain: false };
@@ -112,7 +103,7 @@ fn share_that_grows_beyond_the_quota_stops_its_vm() {
         cluster.ok(policy(r#"{"tenants":{"default":{"quota":{"diskMib":50}}}}"#));
         for &size_mib in sizes {
             let report = DataReport::Measured { volume: "db:a".parse().unwrap(), size_mib, files: 1 };
-            cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+            cluster.ok(data_report(1, report));
         }
         cluster.vm("db").desired
     };
@@ -131,7 +122,7 @@ fn relative_share_counts_against_its_host_without_a_quota() {
     let (volume, _) = cluster.orders(1).measured.pop_first().unwrap();
     let before_mib = cluster.state.usage(NodeId(1)).disk_mib;
     let report = DataReport::Measured { volume, size_mib: 46, files: 1 };
-    cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+    cluster.ok(data_report(1, report));
     assert_eq!(cluster.state.usage(NodeId(1)).disk_mib - before_mib, 45);
 }
 
@@ -143,7 +134,7 @@ fn full_disk_names_the_shares_that_take_what_it_lacks() {
         cluster.push(&[(name, "one", share)]);
         cluster.prove(name, true);
         let report = DataReport::Measured { volume: format!("{name}:b").parse().unwrap(), size_mib, files };
-        cluster.ok(Command::Data(DataCommand::Report { node: NodeId(1), daemon: daemon(1, 1), report }));
+        cluster.ok(data_report(1, report));
     }
     let summary = |available_bytes, free_inodes| {
         let inodes = Inodes::of(free_inodes, 6000);
@@ -176,11 +167,7 @@ fn state_share_stays_on_its_host_and_has_one_writer() {
 fn copy_cannot_choose_a_path_of_the_host() {
     let cluster = with_state();
     let restored = |name, first: &str| {
-        let image = |image: &str| crate::data::state::Image {
-            image: image.to_owned(),
-            size_mib: 1,
-            instance: blixard_model::Epoch(0),
-        };
+        let image = |image: &str| Image { image: image.to_owned(), size_mib: 1, instance: Epoch(0) };
         let stored =
             [("a".parse().unwrap(), image(first)), ("b".parse().unwrap(), image("/etc/shadow"))].into();
         let images = cluster.state.restored_images(&vm(name), NodeId(1), &stored);

@@ -2,18 +2,14 @@
 
 use std::assert_matches;
 
-use blixard_model::{GenerationNumber, VolumeName};
+use blixard_model::VolumeName;
 
 use super::*;
 use crate::data::state::Hold;
 
-fn restore(name: &str) -> Command {
-    begin(OperationRequest::RestoreSnapshot { name: name.parse().unwrap(), generation: None })
-}
-
 /// Operation 2 is committed, and keeps `before-restore-2`.
 fn commit_restore(cluster: &mut Cluster) {
-    cluster.ok(restore("a"));
+    cluster.ok(restore::request("a"));
     cluster.finish(OperationPhase::Copying);
     if cluster.state.is_placed(&vm("db")) {
         cluster.halt("db");
@@ -39,29 +35,26 @@ fn host_is_told_what_a_restore_replaces() {
     let mut cluster = cluster();
     cluster.ok(snapshot("a"));
     assert_eq!(cluster.orders(1).operations[&vm("db")].replaces, None);
-    cluster.finish(OperationPhase::Copying);
-    cluster.finish(OperationPhase::Installing);
-    cluster.ok(restore("a"));
+    cluster.copy_and_install();
+    cluster.ok(restore::request("a"));
     assert_eq!(cluster.orders(1).operations[&vm("db")].replaces.as_ref().unwrap().len(), 2);
 }
 
 #[test]
 fn stuck_restore_returns_to_its_kept_snapshot() {
-    for command in [cancel(2), restore("before-restore-2")] {
+    for command in [cancel(2), restore::request("before-restore-2")] {
         let mut cluster = stuck();
         assert!(
             cluster.problems(Kind::Operation)[0]
                 .contains("`blixard operation cancel 2` returns to the earlier data")
         );
-        cluster.refuses(restore("a"), "already has an operation");
+        cluster.refuses(restore::request("a"), "already has an operation");
         cluster.ok(command);
         assert_matches!(cluster.orders(1).operations[&vm("db")].step, Some(Step::Undo(_)));
         assert!(cluster.waiting("db").is_some());
         cluster.finish(OperationPhase::Installing);
-        assert_eq!(
-            (cluster.result(), cluster.snapshots()),
-            (OperationResult::Succeeded, vec!["a".to_owned()])
-        );
+        assert_eq!(cluster.result(), OperationResult::Succeeded);
+        assert_eq!(cluster.snapshots(), vec!["a".to_owned()]);
         assert_eq!(cluster.waiting("db"), None);
     }
 }
@@ -94,19 +87,14 @@ fn stuck_undo_can_be_ended_too() {
     fail(&mut cluster);
     cluster.ok(cancel(3));
     assert!(cluster.waiting("db").unwrap().contains("restore again"));
-    cluster.ok(restore("a"));
+    cluster.ok(restore::request("a"));
 }
 
 #[test]
 fn restore_ends_the_failure_of_its_vm() {
     let mut cluster = cluster();
     cluster.take_snapshot("a");
-    cluster.ok(report(
-        1,
-        "db",
-        1,
-        VmReport::HostFailed { generation: GenerationNumber(1), reason: "replaced".into() },
-    ));
+    cluster.ok(report(1, "db", 1, host_failure(1, "replaced")));
     commit_restore(&mut cluster);
     cluster.finish(OperationPhase::Installing);
     assert_eq!(cluster.vm("db").failure(), None);

@@ -3,13 +3,11 @@
 use blixard_model::GenerationNumber;
 
 use super::*;
+use crate::data::state::CopySource;
+use crate::model::command::RolloutCommand;
 use crate::vm::rules::retention::forgettable;
 
 const WITH_DATA: &str = r#"{"rollbackData":true}"#;
-
-fn unhealthy() -> HealthStatus {
-    HealthStatus::Unhealthy { reason: "no answer".into() }
-}
 
 /// Generation 2 has been deployed, and its snapshot taken.
 fn on_trial() -> Cluster {
@@ -17,21 +15,19 @@ fn on_trial() -> Cluster {
     cluster.deploy_protected("two", WITH_DATA);
     cluster.halt("db");
     assert_eq!(cluster.waiting("db").unwrap(), "waiting for snapshot 1");
-    cluster.finish(OperationPhase::Copying);
-    cluster.finish(OperationPhase::Installing);
+    cluster.copy_and_install();
     cluster
 }
 
 #[test]
 fn unhealthy_generation_is_reverted_with_its_data() {
     let mut cluster = on_trial();
-    cluster.boot("db", 1, unhealthy());
+    cluster.boot("db", 1, no_answer());
     assert_eq!(cluster.vm("db").target.0, 1);
     assert!(!cluster.vm("db").should_keep_placement());
     cluster.halt("db");
     assert_eq!(cluster.waiting("db").unwrap(), "waiting for restore 2");
-    cluster.finish(OperationPhase::Copying);
-    cluster.finish(OperationPhase::Installing);
+    cluster.copy_and_install();
     assert_eq!(cluster.snapshots(), ["before-update-1", "failed-update-2"]);
     assert!(cluster.state.data.trials.is_empty());
     cluster.boot("db", 1, HealthStatus::Healthy);
@@ -41,7 +37,7 @@ fn unhealthy_generation_is_reverted_with_its_data() {
 fn generation_that_was_healthy_keeps_its_data() {
     let mut cluster = on_trial();
     cluster.boot("db", 1, HealthStatus::Healthy);
-    cluster.ok(report(1, "db", 2, running(2, unhealthy())));
+    cluster.ok(report(1, "db", 2, running(2, no_answer())));
     assert!(cluster.state.data.trials.is_empty() && cluster.state.data.operations.is_empty());
     assert_eq!(forgettable(&cluster.state, 1), []);
 }
@@ -51,10 +47,7 @@ fn second_update_first_undoes_the_writes_of_an_unproven_one() {
     let mut cluster = on_trial();
     cluster.boot("db", 1, HealthStatus::Pending);
     cluster.deploy_protected("three", WITH_DATA);
-    assert_eq!(
-        cluster.operation().source,
-        crate::data::state::CopySource::Snapshot { name: "before-update-1".parse().unwrap() }
-    );
+    assert_eq!(cluster.operation().source, CopySource::Snapshot { name: "before-update-1".parse().unwrap() });
 }
 
 #[test]
@@ -74,14 +67,11 @@ fn new_generation_does_not_start_without_its_snapshot() {
 #[test]
 fn old_generation_does_not_start_without_its_restore() {
     let mut cluster = on_trial();
-    cluster.boot("db", 1, unhealthy());
+    cluster.boot("db", 1, no_answer());
     cluster.ok(cluster.phase_report(PhaseStatus::Failed("full".into())));
     assert_eq!(cluster.vm("db").desired, Desired::Stopped);
     cluster.halt("db");
-    let rollback = crate::model::command::RolloutCommand::RollbackVm {
-        vm: vm("db"),
-        generation: Some(GenerationNumber(1)),
-    };
+    let rollback = RolloutCommand::RollbackVm { vm: vm("db"), generation: Some(GenerationNumber(1)) };
     cluster.refuses(Command::Rollout(rollback), "still has the data of a failed update");
     cluster.deploy_protected("three", WITH_DATA);
     assert!(cluster.operation().is_restore());

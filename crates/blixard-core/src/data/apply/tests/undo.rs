@@ -9,13 +9,12 @@ use std::collections::BTreeSet;
 use blixard_model::{DeploymentId, NodeId};
 
 use super::handover::Written;
+use super::{done, report_on};
 use crate::cluster::state::version::StateMachineVersion;
 use crate::deploy::dry_run::{self, DryRunOptions, VmPreview};
 use crate::fencing::assignment::{Intent, assignments_of};
-use crate::fixture::{Cluster, daemon, facts, failed, policy, report, running, session, starting};
-use crate::model::command::{
-    Command, Control, DataCommand, DataReport, Deploy, Outcome, PhaseResult, PhaseStatus, RolloutCommand,
-};
+use crate::fixture::{Cluster, facts, failed, policy, report, running, session, starting};
+use crate::model::command::{Command, Control, Deploy, Outcome, RolloutCommand};
 use crate::model::rejection::Rejection;
 use crate::model::{
     ClusterState, Deployment, DirectoryUse, HealthStatus, InstanceName, Phase, Run, VmReport,
@@ -68,13 +67,8 @@ impl World {
             removed: &BTreeSet::new(),
             rollout: &deploy.rollout,
         };
-        let plan = dry_run::preview_built(
-            self.state(),
-            &deploy.source,
-            options,
-            deploy.vms.clone(),
-            self.cluster.at,
-        )?;
+        let vms = deploy.vms.clone();
+        let plan = dry_run::preview_built(self.state(), &deploy.source, options, vms, self.cluster.at)?;
         Ok((deploy, plan))
     }
 
@@ -110,17 +104,10 @@ impl World {
     fn tick(&mut self) {
         self.cluster.at.0 += 8000;
         let state = &self.cluster.state;
-        let placements = crate::scheduler::plan(state, self.cluster.at).placements.into_iter();
-        let mut commands: Vec<_> = placements
-            .map(|placement| Command::Place {
-                vm: placement.vm,
-                node: placement.node,
-                epoch: placement.epoch,
-            })
-            .collect();
+        let mut commands = self.cluster.placement_commands(self.cluster.at);
         for (name, assignment) in assignments_of(state, NodeId(1)).assignments {
             let vm = &state.vms[&state.vm_of(&InstanceName::from_host(name.clone()))];
-            let news = match assignment.intent {
+            let status = match assignment.intent {
                 Intent::Run(run)
                     if vm.run.generation() != Some(run.generation) && run.continues.is_none() =>
                 {
@@ -137,20 +124,9 @@ impl World {
                 Intent::Run(_) => continue,
                 _ => VmReport::Stopped,
             };
-            commands.push(report(1, &name.to_string(), assignment.epoch.0, news));
+            commands.push(report(1, &name.to_string(), assignment.epoch.0, status));
         }
-        for open in state.data.operations.values() {
-            let report = DataReport::Phase {
-                operation: open.id,
-                phase: open.phase,
-                status: PhaseStatus::Done(PhaseResult::default()),
-            };
-            commands.push(Command::Data(DataCommand::Report {
-                node: NodeId(1),
-                daemon: daemon(1, 1),
-                report,
-            }));
-        }
+        commands.extend(state.data.operations.values().map(|open| report_on(1, open, done())));
         for command in commands.into_iter().chain([Command::Rollout(RolloutCommand::Advance)]) {
             // An earlier command of this step may have outdated it.
             drop(self.submit(command));

@@ -8,10 +8,6 @@ use crate::time::UnixMillis;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-fn back_up() -> Command {
-    begin(OperationRequest::Backup { repository: "offsite".parse().unwrap(), initializes: false })
-}
-
 fn backed_up() -> Cluster {
     let mut cluster = cluster();
     cluster.add_repository();
@@ -20,11 +16,7 @@ fn backed_up() -> Cluster {
     cluster.ok(Command::Data(DataCommand::MissBackup { vm: vm("db"), reason: "full".to_owned() }));
     cluster.ok(back_up());
     cluster.finish(OperationPhase::Copying);
-    cluster.clears(
-        Kind::Backup,
-        "failed backup: full",
-        cluster.phase_report(PhaseStatus::Done(PhaseResult::default())),
-    );
+    cluster.clears(Kind::Backup, "failed backup: full", cluster.phase_report(done()));
     cluster
 }
 

@@ -5,7 +5,7 @@ use std::assert_matches;
 use blixard_model::definition::{Definition, VolumeKind};
 use blixard_model::{Epoch, GenerationNumber, NodeId, VolumeId};
 
-use crate::apply::tests::no_room_on_n1;
+use crate::apply::tests::{host_failure, no_room_on_n1};
 use crate::fencing::assignment::{Intent, VolumeInstance, assignments_of};
 use crate::fixture::{
     Cluster, daemon, definition, delete, delete_volume, deploy, desired, discard, facts, failed,
@@ -48,9 +48,7 @@ fn hosts() -> Cluster {
 /// A VM that runs on host 1 with a volume of 100 MiB.
 fn scene() -> Cluster {
     let mut cluster = hosts();
-    cluster.deploy("db", "a", local(100));
-    cluster.ok(place("db", 1, 1));
-    cluster.ok(report(1, "db", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("db", 1, local(100));
     cluster
 }
 
@@ -85,8 +83,7 @@ fn placement_reserves_volume_and_first_run_creates_it() {
     cluster.ok(place("db", 2, 1));
     let reserved = record(&cluster, "db:data");
     assert_eq!((reserved.node, reserved.instance, reserved.made), (NodeId(2), Epoch(1), Creation::Reserved));
-    let granted = assignments_of(&cluster.state, NodeId(2));
-    let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
+    let Intent::Run(run) = cluster.intent_on(2, "db") else { panic!("the VM does not run") };
     let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved, rbd: None };
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
     cluster.ok(report(2, "db", 1, running(1, HealthStatus::Pending)));
@@ -228,17 +225,14 @@ fn additional_volume_needs_new_placement() {
     let mut cluster = scene();
     let both = [("data", 100, VolumeKind::Local), ("more", 50, VolumeKind::Local)];
     cluster.deploy("db", "b", with(&both));
-    let told =
-        |cluster: &Cluster| assignments_of(&cluster.state, NodeId(1)).assignments[&vm("db")].intent.clone();
-    assert_eq!(told(&cluster), Intent::Stop);
+
+    assert_eq!(cluster.intent_on(1, "db"), Intent::Stop);
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
     assert!(refused(cluster.apply(place("db", 2, 2))).to_string().contains("is on node 1"));
     cluster.ok(place("db", 1, 2));
-    assert_matches!(told(&cluster), Intent::Run(_));
-    assert_eq!(
-        (record(&cluster, "db:data").instance, record(&cluster, "db:more").instance),
-        (Epoch(1), Epoch(2))
-    );
+    assert_matches!(cluster.intent_on(1, "db"), Intent::Run(_));
+    assert_eq!(record(&cluster, "db:data").instance, Epoch(1));
+    assert_eq!(record(&cluster, "db:more").instance, Epoch(2));
 }
 
 #[test]
@@ -248,8 +242,7 @@ fn vm_returns_to_host_of_readded_volume() {
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
     cluster.ok(place("db", 2, 2));
     cluster.deploy("db", "a", local(100));
-    let granted = assignments_of(&cluster.state, NodeId(2));
-    assert_eq!(granted.assignments[&vm("db")].intent, Intent::Stop);
+    assert_eq!(cluster.intent_on(2, "db"), Intent::Stop);
     cluster.ok(report(2, "db", 2, VmReport::Stopped));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(1));
     // With volumes on two hosts, it could not run anywhere.
@@ -425,11 +418,9 @@ fn deletion_applies_to_named_instance_only() {
 
 #[test]
 fn uncreated_volume_does_not_pin_vm() {
-    let host_failure = |start, generation| {
-        let (generation, reason) = (GenerationNumber(generation), "no mkfs.ext4".to_owned());
-        report_of(1, daemon(1, start), "db", 1, VmReport::HostFailed { generation, reason: reason.into() })
-    };
-    let host_failed = |generation| host_failure(1, generation);
+    let failed_under =
+        |start, generation| report_of(1, daemon(1, start), "db", 1, host_failure(generation, "no mkfs.ext4"));
+    let host_failed = |generation| failed_under(1, generation);
     let starts = || report(1, "db", 1, starting(1));
     let fetches =
         |generation| report(1, "db", 1, VmReport::Fetching { generation: GenerationNumber(generation) });
@@ -448,8 +439,8 @@ fn uncreated_volume_does_not_pin_vm() {
         ([turns(), vec![host_failed(2)]].concat(), false),
         ([turns(), vec![fetches(2), lost(1)]].concat(), false),
         // A new daemon does not know what its predecessor created.
-        (vec![starts(), session(1, 2, disk(1000)), host_failure(2, 1)], false),
-        (vec![session(1, 2, disk(1000)), host_failure(2, 1)], true),
+        (vec![starts(), session(1, 2, disk(1000)), failed_under(2, 1)], false),
+        (vec![session(1, 2, disk(1000)), failed_under(2, 1)], true),
     ] {
         let mut cluster = hosts();
         cluster.deploy("db", "a", local(100));
@@ -478,8 +469,7 @@ fn next_start_creates_volume_after_interrupted_start() {
     cluster.deploy("db", "b", local(100));
     cluster.ok(report(1, "db", 1, starting(2)));
     assert_eq!(record(&cluster, "db:data").made, Creation::Begun);
-    let granted = assignments_of(&cluster.state, NodeId(1));
-    let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
+    let Intent::Run(run) = cluster.intent_on(1, "db") else { panic!("the VM does not run") };
     let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved, rbd: None };
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
 }

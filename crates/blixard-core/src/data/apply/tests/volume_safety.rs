@@ -6,10 +6,11 @@ use blixard_model::definition::{Definition, VolumeKind};
 use blixard_model::{Epoch, NodeId, VmId, VolumeId, VolumeName};
 use proptest::prelude::*;
 
+use crate::data::state::volume_id;
 use crate::fencing::assignment::{Index, Intent, assignments_of};
 use crate::fixture::{
-    Cluster, back, daemon, definition, delete, deploy, desired, discard, facts, forget_volumes, lost, place,
-    running, session, spec, starting, vm, volume,
+    Cluster, back, definition, delete, delete_volume, deploy, desired, discard, facts, forget_volumes, lost,
+    place, report, running, session, spec, starting, vm, volume, volume_gone,
 };
 use crate::model::command::{Command, VolumeCommand};
 use crate::model::rejection::Rejection;
@@ -18,6 +19,7 @@ use crate::model::{
     VolumeDisposition,
 };
 use crate::scheduler::{Planner, plan};
+use crate::time::UnixMillis;
 
 const VMS: [&str; 2] = ["db", "a/db"];
 const VOLUMES: [&str; 2] = ["data", "more"];
@@ -27,71 +29,42 @@ const DISK_MIB: u64 = 100;
 #[derive(Debug, Clone)]
 enum Op {
     /// Deploys a VM with these volumes (name, size and kind).
-    Deploy {
-        vm: usize,
-        volumes: Vec<(usize, u64, VolumeKind)>,
-    },
+    Deploy { vm: usize, volumes: Vec<(usize, u64, VolumeKind)> },
     /// Places a VM at its next epoch.
-    Place {
-        vm: usize,
-        node: u64,
-    },
+    Place { vm: usize, node: u64 },
     /// Deploys a VM with all possible volumes.
-    DeployAll {
-        vm: usize,
-    },
+    DeployAll { vm: usize },
     /// Places every pending VM on this host.
-    PlaceWaiting {
-        node: u64,
-    },
+    PlaceWaiting { node: u64 },
     /// Stops a VM, deletes a volume, and starts the VM before the deletion has finished.
-    StartDuringDeletion {
-        vm: usize,
-        volume: usize,
-        node: u64,
-    },
+    StartDuringDeletion { vm: usize, volume: usize, node: u64 },
     /// Applies the scheduler's plan.
     Follow,
     /// Deletes all abandoned volumes.
     DeleteAbandoned,
     /// The host reports on the VM's current epoch.
-    Report {
-        vm: usize,
-        report: VmReport,
-    },
-    Desired {
-        vm: usize,
-        desired: Desired,
-    },
-    DeleteVm {
-        vm: usize,
-        files: bool,
-    },
-    DeleteVolume {
-        vm: usize,
-        volume: usize,
-    },
-    Forget {
-        vm: usize,
-        volume: Option<usize>,
-    },
+    Report { vm: usize, report: VmReport },
+    /// An operator starts or stops the VM.
+    Desired { vm: usize, desired: Desired },
+    /// With `files`, its volumes are deleted too.
+    DeleteVm { vm: usize, files: bool },
+    /// Deletes the current instance of a volume.
+    DeleteVolume { vm: usize, volume: usize },
+    /// Abandons one volume of the VM, or all.
+    Forget { vm: usize, volume: Option<usize> },
     /// A host deletes the volumes and files that it must delete.
-    Clean {
-        node: u64,
-    },
-    Lost {
-        node: u64,
-    },
-    Back {
-        node: u64,
-    },
+    Clean { node: u64 },
+    /// The leader declares the host lost.
+    Lost { node: u64 },
+    /// A lost host returns.
+    Back { node: u64 },
 }
 
 fn ops() -> impl Strategy<Value = Op> {
     let (vm, name, node) = (|| 0..VMS.len(), || 0..VOLUMES.len(), || 1..=HOSTS);
     let kind = prop_oneof![4 => Just(VolumeKind::Local), 1 => Just(VolumeKind::Ephemeral)];
     let volumes = prop::collection::vec((name(), 10..60_u64, kind), 0..3);
-    let said = prop_oneof![
+    let reports = prop_oneof![
         3 => (1..5_u64).prop_map(|generation| running(generation, HealthStatus::Healthy)),
         2 => (1..5_u64).prop_map(starting),
         3 => Just(VmReport::Stopped),
@@ -105,7 +78,7 @@ fn ops() -> impl Strategy<Value = Op> {
         3 => node().prop_map(|node| Op::PlaceWaiting { node }),
         2 => (vm(), name(), node()).prop_map(|(vm, volume, node)| Op::StartDuringDeletion { vm, volume, node }),
         4 => Just(Op::Follow),
-        6 => (vm(), said).prop_map(|(vm, report)| Op::Report { vm, report }),
+        6 => (vm(), reports).prop_map(|(vm, report)| Op::Report { vm, report }),
         3 => (vm(), wanted).prop_map(|(vm, desired)| Op::Desired { vm, desired }),
         1 => (vm(), any::<bool>()).prop_map(|(vm, files)| Op::DeleteVm { vm, files }),
         4 => (vm(), name()).prop_map(|(vm, volume)| Op::DeleteVolume { vm, volume }),
@@ -125,7 +98,8 @@ fn wants(volumes: &[(usize, u64, VolumeKind)]) -> Definition {
 }
 
 /// The commands for an op in this state.
-fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
+fn commands(op: &Op, cluster: &Cluster) -> Vec<Command> {
+    let state = &cluster.state;
     match op {
         Op::Deploy { vm, volumes } => {
             let runner = ["a", "b", "c"][volumes.len()];
@@ -141,13 +115,12 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
             waiting.map(|(id, vm)| place(&id.to_string(), *node, vm.last_epoch.next().0)).collect()
         }
         Op::StartDuringDeletion { vm: at, volume, node } => {
-            let volume = format!("{}:{}", VMS[*at], VOLUMES[*volume]).parse().unwrap();
             let Some(last) = state.vms.get(&vm(VMS[*at])).map(|vm| vm.last_epoch.next().0) else {
                 return vec![];
             };
             vec![
                 desired(VMS[*at], Desired::Stopped),
-                Command::Volume(VolumeCommand::Delete { volume, instance: None }),
+                delete_volume(&format!("{}:{}", VMS[*at], VOLUMES[*volume])),
                 desired(VMS[*at], Desired::Running),
                 place(VMS[*at], *node, last),
             ]
@@ -156,56 +129,37 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
             let last = state.vms.get(&vm(VMS[*at])).map(|vm| vm.last_epoch.next().0);
             last.map(|epoch| place(VMS[*at], *node, epoch)).into_iter().collect()
         }
-        Op::Follow => {
-            let placements = plan(state, crate::time::UnixMillis(u64::MAX)).placements;
-            placements.into_iter().map(|one| place(&one.vm.to_string(), one.node.0, one.epoch.0)).collect()
-        }
-        Op::Report { vm: at, report } => match state.vms.get(&vm(VMS[*at])) {
-            Some(of @ Vm { run: Run::Placed { node, epoch, .. }, .. }) => {
-                vec![report_of(*node, VMS[*at], *epoch, truthful(of, report))]
+        Op::Follow => cluster.placement_commands(UnixMillis(u64::MAX)),
+        Op::Report { vm: at, report: status } => match state.vms.get(&vm(VMS[*at])) {
+            Some(record @ Vm { run: Run::Placed { node, epoch, .. }, .. }) => {
+                vec![report(node.0, VMS[*at], epoch.0, truthful(record, status))]
             }
             _ => vec![],
         },
         Op::Desired { vm, desired: wanted } => vec![desired(VMS[*vm], *wanted)],
         Op::DeleteVm { vm, files: true } => vec![discard(VMS[*vm])],
         Op::DeleteVm { vm, files: false } => vec![delete(VMS[*vm])],
-        Op::DeleteVolume { vm, volume } => {
-            let volume = format!("{}:{}", VMS[*vm], VOLUMES[*volume]).parse().unwrap();
-            vec![Command::Volume(VolumeCommand::Delete { volume, instance: None })]
-        }
+        Op::DeleteVolume { vm, volume } => vec![delete_volume(&format!("{}:{}", VMS[*vm], VOLUMES[*volume]))],
         Op::DeleteAbandoned => {
             let left =
-                state.abandoned.iter().flat_map(|(vm, images)| images.iter().map(move |one| (vm, one)));
+                state.abandoned.iter().flat_map(|(vm, images)| images.iter().map(move |image| (vm, image)));
             let delete = |(vm, (name, image)): (&VmId, &(VolumeName, Volume))| {
-                let volume = VolumeId { vm: vm.clone(), name: name.clone() };
+                let volume = volume_id(vm, name);
                 Command::Volume(VolumeCommand::Delete { volume, instance: Some(image.instance) })
             };
             left.map(delete).collect()
         }
         Op::Forget { vm, volume } => vec![forget_volumes(VMS[*vm], volume.map(|name| VOLUMES[name]))],
         Op::Clean { node } => {
-            let told = assignments_of(state, NodeId(*node));
-            let gone = told.deleted_volumes.iter().flat_map(|(vm, volumes)| {
+            let grant = assignments_of(state, NodeId(*node));
+            let gone = grant.deleted_volumes.iter().flat_map(|(vm, volumes)| {
                 volumes.iter().map(move |(name, instance)| {
-                    let report = VmReport::VolumeGone { volume: name.clone() };
-                    crate::fixture::report_of(
-                        NodeId(*node).0,
-                        daemon(*node, 1),
-                        &vm.to_string(),
-                        instance.0,
-                        report,
-                    )
+                    volume_gone(*node, &vm.to_string(), name.as_str(), instance.0)
                 })
             });
-            let files = told.discarded.iter().map(|(vm, epoch)| {
-                crate::fixture::report_of(
-                    *node,
-                    daemon(*node, 1),
-                    &vm.to_string(),
-                    epoch.0,
-                    VmReport::FilesGone,
-                )
-            });
+            let discarded = grant.discarded.iter();
+            let files =
+                discarded.map(|(vm, epoch)| report(*node, &vm.to_string(), epoch.0, VmReport::FilesGone));
             gone.chain(files).collect()
         }
         Op::Lost { node } => vec![lost(*node)],
@@ -223,10 +177,6 @@ fn truthful(vm: &Vm, report: &VmReport) -> VmReport {
         (VmReport::Running { .. }, None) => VmReport::Starting { generation: vm.target },
         (other, _) => other.clone(),
     }
-}
-
-fn report_of(node: NodeId, name: &str, epoch: Epoch, report: VmReport) -> Command {
-    crate::fixture::report_of(node.0, daemon(node.0, 1), name, epoch.0, report)
 }
 
 fn hosts() -> Cluster {
@@ -249,24 +199,24 @@ struct Oracle {
 impl Oracle {
     /// A record stays on its host, never shrinks, and is only removed on request.
     fn accepted(&mut self, command: &Command, before: &ClusterState, after: &ClusterState) {
-        let records = after.volumes.iter().flat_map(|(vm, of)| of.iter().map(move |one| (vm, one)));
-        let now: BTreeMap<VolumeId, _> = records
-            .map(|(vm, (name, one))| {
-                (VolumeId { vm: vm.clone(), name: name.clone() }, (one.node, one.instance, one.size_mib))
-            })
-            .collect();
+        let mut now = BTreeMap::new();
+        for (vm, volumes) in &after.volumes {
+            for (name, record) in volumes {
+                now.insert(volume_id(vm, name), (record.node, record.instance, record.size_mib));
+            }
+        }
         for (id, &(node, instance, size)) in &self.held {
             match now.get(id) {
-                Some(&(on, instances, has)) => {
-                    assert_eq!((on, instances), (node, instance), "{id} has moved");
+                Some(&(host, instances, has)) => {
+                    assert_eq!((host, instances), (node, instance), "{id} has moved");
                     assert!(has >= size, "{id} has shrunk from {size} to {has}");
                 }
                 None => assert!(may_go(command, id, before), "{id} is gone after {command:?}"),
             }
         }
         for (id, &(node, instance, _)) in now.iter().filter(|(id, _)| !self.held.contains_key(id)) {
-            let placed = matches!(command, Command::Place { vm, node: on, epoch }
-                if *vm == id.vm && *on == node && *epoch == instance);
+            let placed = matches!(command, Command::Place { vm, node: host, epoch }
+                if *vm == id.vm && *host == node && *epoch == instance);
             assert!(placed, "{id} was created by {command:?}");
             assert!(self.instances.insert((id.clone(), instance)), "instance {instance} of {id} was reused");
         }
@@ -288,8 +238,7 @@ fn may_go(command: &Command, id: &VolumeId, before: &ClusterState) -> bool {
         Command::Volume(VolumeCommand::Forget { vm, .. })
         | Command::Report { vm, report: VmReport::FilesGone, .. } => *vm == id.vm,
         Command::Report { vm, report: VmReport::VolumeGone { volume }, .. } => {
-            let told = before.volumes[&id.vm][&id.name].disposition == VolumeDisposition::Delete;
-            *vm == id.vm && *volume == id.name && told
+            *vm == id.vm && *volume == id.name && record.disposition == VolumeDisposition::Delete
         }
         _ => false,
     }
@@ -301,40 +250,32 @@ fn check(state: &ClusterState) {
         for (vm, assignment) in assignments_of(state, node).assignments {
             let Intent::Run(run) = assignment.intent else { continue };
             for (name, _) in run.spec.volumes_of(VolumeKind::Local) {
-                let record = state.volumes.get(&vm).and_then(|of| of.get(&name));
-                assert_eq!(
-                    record.map(|record| record.node),
-                    Some(node),
-                    "{vm} is assigned to a host without {name}"
-                );
-                assert_eq!(
-                    record.map(|record| record.disposition),
-                    Some(VolumeDisposition::Keep),
-                    "{vm} runs with {name}"
-                );
+                let record = state.volume_record(&vm, &name).unwrap_or_else(|| panic!("{vm} has no {name}"));
+                assert_eq!(record.node, node, "{vm} is assigned to a host without {name}");
+                assert_eq!(record.disposition, VolumeDisposition::Keep, "{vm} runs with {name}");
                 assert!(run.volumes.contains_key(&name), "the assignment of {vm} lacks {name}");
             }
         }
         let used = state.usage(node).disk_mib;
         assert!(used <= DISK_MIB, "{node} is overcommitted: {used} MiB");
     }
-    for (id, vm) in &state.vms {
-        let Some(spec) = state.target_spec(vm).filter(|_| vm.wanted()) else { continue };
-        let on: BTreeSet<NodeId> =
+    for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.wanted()) {
+        let Some(spec) = state.target_spec(vm) else { continue };
+        let hosts: BTreeSet<NodeId> =
             state.local_volumes(id, spec).filter_map(|(_, _, record)| Some(record?.node)).collect();
-        assert!(on.len() <= 1, "{id} has volumes on several hosts: {on:?}");
+        assert!(hosts.len() <= 1, "{id} has volumes on several hosts: {hosts:?}");
     }
 }
 
 /// The incremental and the rebuilt plan are equal, and `apply` accepts them.
 fn check_plan(planner: &mut Planner, cluster: &Cluster) {
-    let now = crate::time::UnixMillis(u64::MAX);
+    let now = UnixMillis(u64::MAX);
     let fresh = plan(&cluster.state, now);
     assert_eq!(planner.plan(&cluster.state, now), fresh);
     let mut then = cluster.clone();
-    for one in fresh.placements {
-        let placed = then.apply(place(&one.vm.to_string(), one.node.0, one.epoch.0));
-        assert!(placed.is_ok(), "{}: {placed:?}", one.vm);
+    for placement in fresh.placements {
+        let placed = then.apply(place(&placement.vm.to_string(), placement.node.0, placement.epoch.0));
+        assert!(placed.is_ok(), "{}: {placed:?}", placement.vm);
     }
 }
 
@@ -342,7 +283,7 @@ fn run(ops: &[Op]) -> BTreeMap<&'static str, u32> {
     let (mut cluster, mut oracle, mut planner) = (hosts(), Oracle::default(), Planner::default());
     let (mut index, mut reached) = (Index::default(), BTreeMap::<&str, u32>::new());
     for op in ops {
-        for command in commands(op, &cluster.state) {
+        for command in commands(op, &cluster) {
             let before = cluster.state.clone();
             let outcome = cluster.apply(command.clone());
             if outcome.is_ok() {
@@ -393,8 +334,8 @@ fn generated_sequences_cover_interesting_cases() {
     let mut reached = BTreeMap::<&str, u32>::new();
     for _ in 0..400 {
         let ops = prop::collection::vec(ops(), 80).new_tree(&mut runner).unwrap().current();
-        for (what, times) in run(&ops) {
-            *reached.entry(what).or_default() += times;
+        for (case, times) in run(&ops) {
+            *reached.entry(case).or_default() += times;
         }
     }
     assert_eq!(reached.len(), 10, "{reached:?}");

@@ -5,10 +5,11 @@ use std::assert_matches;
 use blixard_model::{DeploymentId, NodeId};
 use ed25519_dalek::{Signer as _, SigningKey};
 
+use crate::apply::tests::{deploy_of, host_failure};
 use crate::deploy::state::signature::{BuilderSignature, NodeKey, statement};
-use crate::fixture::{Cluster, SOURCE, closure, definition, register, spec};
+use crate::fixture::{Cluster, closure, definition, register, spec};
 use crate::model::Role;
-use crate::model::command::{Command, Deploy, DeployRollout, Outcome, TakeOver, VmChange};
+use crate::model::command::{Command, Deploy, Outcome, VmChange};
 use crate::model::rejection::Rejection;
 
 const BUILDER: NodeId = NodeId(1);
@@ -33,21 +34,13 @@ fn cluster() -> Cluster {
 }
 
 fn signed(by: NodeId) -> Deploy {
+    signed_as(by, DeploymentId([7; 16]))
+}
+
+fn signed_as(by: NodeId, deployment: DeploymentId) -> Deploy {
     let vms = vec![definition("web", "a", spec(100)), definition("db", "b", spec(100))];
-    let deployment = DeploymentId([7; 16]);
     let signature = secret(by).sign(&statement(deployment, &vms)).to_bytes();
-    let builder = Some(BuilderSignature { node: by, signature });
-    let (source, take_over) = (SOURCE.parse().unwrap(), TakeOver::Refuse);
-    Deploy {
-        deployment,
-        source,
-        named: None,
-        take_over,
-        vms,
-        builder,
-        base_revision: None,
-        rollout: DeployRollout::default(),
-    }
+    Deploy { deployment, builder: Some(BuilderSignature { node: by, signature }), ..deploy_of(vms) }
 }
 
 #[test]
@@ -96,7 +89,7 @@ fn change_after_signing_is_rejected() {
 #[test]
 fn new_node_key_replaces_old_one() {
     let mut cluster = cluster();
-    assert_matches!(cluster.ok(set_key(BUILDER)), crate::model::command::Outcome::Unchanged);
+    assert_matches!(cluster.ok(set_key(BUILDER)), Outcome::Unchanged);
     let unknown = Command::SetNodeKey { node: NodeId(9), key: NodeKey([1; 32]) };
     assert_eq!(cluster.apply(unknown), Err(Rejection::UnknownNode { node: NodeId(9) }));
     cluster.ok(Command::SetNodeKey { node: BUILDER, key: NodeKey(secret(HOST).verifying_key().to_bytes()) });
@@ -121,20 +114,13 @@ fn rebuild_updates_builder_without_new_generation() {
     let mut cluster = cluster();
     cluster.ok(Command::Deploy(signed(BUILDER)));
     cluster.ok(register(2, &[Role::Host, Role::Builder]));
-    let again = Deploy { deployment: DeploymentId([8; 16]), ..signed(HOST) };
-    let signature = secret(HOST).sign(&statement(again.deployment, &again.vms)).to_bytes();
-    let again = Deploy { builder: Some(BuilderSignature { node: HOST, signature }), ..again };
+    let again = signed_as(HOST, DeploymentId([8; 16]));
     let Outcome::Deployed { vms, .. } = cluster.ok(Command::Deploy(again)) else { panic!() };
     assert!(vms.iter().all(|vm| vm.change == VmChange::Unchanged), "{vms:?}");
     let web = cluster.vm("web").target_generation().unwrap();
     assert_eq!((web.builder, web.deployment), (Some(HOST), DeploymentId([8; 16])));
     // The builder's GC root is named after the deployment that created it, so that ID stays.
-    let once_more = Deploy { deployment: DeploymentId([9; 16]), ..signed(HOST) };
-    let signature = secret(HOST).sign(&statement(once_more.deployment, &once_more.vms)).to_bytes();
-    cluster.ok(Command::Deploy(Deploy {
-        builder: Some(BuilderSignature { node: HOST, signature }),
-        ..once_more
-    }));
+    cluster.ok(Command::Deploy(signed_as(HOST, DeploymentId([9; 16]))));
     assert_eq!(cluster.vm("web").target_generation().unwrap().deployment, DeploymentId([8; 16]));
 }
 
@@ -142,15 +128,14 @@ fn rebuild_updates_builder_without_new_generation() {
 fn unchanged_deployment_clears_fetch_failure_from_version_3() {
     use crate::cluster::state::version::StateMachineVersion;
     use crate::fixture::{facts, place, report, session};
-    use crate::model::{Run, Unplaced, VmReport};
+    use crate::model::{Run, Unplaced};
     for (version, cleared) in [(StateMachineVersion::V1, false), (StateMachineVersion::V9, true)] {
         let mut cluster = cluster();
         cluster.state.machine_version = version;
         cluster.ok(session(2, 1, facts(4096)));
         cluster.ok(Command::Deploy(signed(BUILDER)));
         cluster.ok(place("web", 2, 1));
-        let (generation, reason) = (cluster.vm("web").target, "no other node has the closure".to_owned());
-        cluster.ok(report(2, "web", 1, VmReport::HostFailed { generation, reason: reason.into() }));
+        cluster.ok(report(2, "web", 1, host_failure(1, "no other node has the closure")));
         cluster.ok(Command::Deploy(signed(BUILDER)));
         let failed = matches!(cluster.vm("web").run, Run::Unplaced { why: Unplaced::Failed { .. } });
         assert_eq!((!failed, cluster.vm("web").tries() == 0), (cleared, cleared), "{version}");

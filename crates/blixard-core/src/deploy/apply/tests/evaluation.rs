@@ -36,14 +36,20 @@ fn remember(name: &str, memory_mib: u64) -> Command {
     })
 }
 
+/// A cluster of the last version that has the cache.
+fn with_web() -> Cluster {
+    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
+    cluster.deploy("web", "a", spec(100));
+    cluster
+}
+
 fn recalled<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Evaluation> {
     cluster.state.evaluations.get(key(name))
 }
 
 #[test]
 fn evaluation_is_cached_once_without_event() {
-    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
-    cluster.deploy("web", "a", spec(100));
+    let mut cluster = with_web();
     let events = cluster.state.events.clone();
     assert_matches!(cluster.ok(remember("flake", 100)), Outcome::Changed { .. });
     let remembered = recalled(&cluster, "flake").unwrap();
@@ -56,8 +62,7 @@ fn evaluation_is_cached_once_without_event() {
 
 #[test]
 fn evaluation_without_configurations_field_is_read() {
-    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
-    cluster.deploy("web", "a", spec(100));
+    let mut cluster = with_web();
     cluster.ok(remember("flake", 100));
     let mut remembered = recalled(&cluster, "flake").unwrap().clone();
     let json = serde_json::to_value(&remembered).unwrap();
@@ -79,8 +84,7 @@ fn evaluation_with_missing_specs_is_not_cached() {
 
 #[test]
 fn cached_evaluation_keeps_its_spec_alive() {
-    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
-    cluster.deploy("web", "a", spec(100));
+    let mut cluster = with_web();
     cluster.ok(remember("flake", 100));
     cluster.ok(delete("web"));
     let digest = spec(100).to_legacy().digest();
@@ -93,8 +97,7 @@ fn cached_evaluation_keeps_its_spec_alive() {
 
 #[test]
 fn state_without_evaluations_field_is_read() {
-    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
-    cluster.deploy("web", "a", spec(100));
+    let cluster = with_web();
     let mut json = serde_json::to_value(&cluster.state).unwrap();
     json.as_object_mut().unwrap().remove("evaluations").unwrap();
     let state: crate::model::ClusterState = serde_json::from_value(json).unwrap();
@@ -104,8 +107,7 @@ fn state_without_evaluations_field_is_read() {
 #[test]
 fn rollout_settings_are_cached_from_version_9() {
     let stored = |version| {
-        let mut cluster = Cluster::at_version(StateMachineVersion::V12);
-        cluster.deploy("web", "a", spec(100));
+        let mut cluster = with_web();
         cluster.state.machine_version = version;
         let Command::CacheEvaluation(mut evaluation) = remember("flake", 100) else { panic!() };
         evaluation.on_failure = OnFailure::RevertAll;
@@ -131,8 +133,7 @@ fn stale_result_empties_the_cache_and_is_recorded_until_its_own_report_is_resolv
     };
     let times =
         |cluster: &Cluster| cluster.state.evaluations.stale().map(|stale| stale.at.0).collect::<Vec<_>>();
-    let mut cluster = Cluster::at_version(StateMachineVersion::V12);
-    cluster.deploy("web", "a", spec(100));
+    let mut cluster = with_web();
     for command in [remember("flake", 100), report(1, false), report(2, false)] {
         cluster.ok(command);
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::apply::tests::deploy_of;
 use crate::cluster::state::version::StateMachineVersion;
 use crate::deploy::dry_run::unlisted;
-use crate::fixture::{Cluster, definition, deploy, spec, vm};
+use crate::fixture::{Cluster, definition, spec, vm};
 use crate::model::command::{Command, Deploy, Outcome, TakeOver, VmChange};
 use crate::model::rejection::Rejection;
 
@@ -21,8 +22,8 @@ fn named(name: &str) -> NamedFlake {
 
 fn deployment(source: &str, name: Option<&str>, vms: &[&str]) -> Deploy {
     let vms = vms.iter().map(|vm| definition(vm, "a", spec(64))).collect();
-    let Command::Deploy(plain) = deploy(vms) else { panic!("not a deployment") };
-    Deploy { source: source.parse().unwrap(), named: name.map(named), ..plain }
+
+    Deploy { source: source.parse().unwrap(), named: name.map(named), ..deploy_of(vms) }
 }
 
 fn apply(
@@ -52,7 +53,7 @@ fn gaining_a_name_keeps_all_vms_unchanged() {
     apply(&mut cluster, "path:/a", Some("infra"), &["web"]).unwrap();
     let outcome = apply(&mut cluster, "path:/b", Some("infra"), &["web", "db"]).unwrap();
     let Outcome::Deployed { vms, .. } = outcome else { panic!("{outcome:?}") };
-    assert!(vms.iter().all(|one| one.change == VmChange::Unchanged), "{vms:?}");
+    assert!(vms.iter().all(|deployed| deployed.change == VmChange::Unchanged), "{vms:?}");
     assert_eq!(cluster.vm("db").source.as_str(), "path:/b");
 }
 

@@ -77,10 +77,8 @@ fn rollout_waits_for_a_recovering_unit() {
     assert_eq!((world.result(2), world.expected("web-0").is_proven), (None, false));
     world.answers("web-0");
     world.pass(1000);
-    assert_eq!(
-        (world.result(2), world.expected("web-0").is_proven),
-        (Some(DeploymentResult::Succeeded), true)
-    );
+    assert_eq!(world.result(2), Some(DeploymentResult::Succeeded));
+    assert!(world.expected("web-0").is_proven);
 }
 
 #[test]

@@ -24,8 +24,7 @@ fn canary_that_fails_late_is_the_only_one_and_is_reverted() {
 
 #[test]
 fn restart_within_min_healthy_is_a_failure() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(17_000);
     world.cluster.ok(report(world.host("web-1"), "web-1", 1, running(2, HealthStatus::Pending)));
     world.pass(60_000);
@@ -35,8 +34,7 @@ fn restart_within_min_healthy_is_a_failure() {
 
 #[test]
 fn restart_of_the_daemon_within_min_healthy_is_no_failure() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(6000);
     let node = world.host("web-0");
     world.silent.push(node);
@@ -57,11 +55,8 @@ fn revert_all_goes_back_in_reverse_order_and_stops_new_vms() {
         [web("flaky", after_db), plain("db", "b", &[]), task("job", "b", &[]), plain("new", "b", &[])];
     world.cluster.ok(deployment(&flake, OnFailure::RevertAll));
     world.pass(60_000);
-    assert!(
-        world.starts.ends_with(&["web-0:flaky", "web-0:a", "db:a"].map(String::from)),
-        "{:?}",
-        world.starts
-    );
+    let last_starts = ["web-0:flaky", "web-0:a", "db:a"].map(String::from);
+    assert!(world.starts.ends_with(&last_starts), "{:?}", world.starts);
     assert_eq!(world.result(2), Some(DeploymentResult::Reverted));
     assert_eq!((world.cluster.vm("new").run.host(), world.runner("job").as_str()), (None, "b"));
     world.deploy(&[plain("new", "b", &[])]);
@@ -76,18 +71,15 @@ fn failed_migration_keeps_the_application_unchanged_on_every_attempt() {
     for number in [2, 3] {
         world.deploy(&flake("b", "bad"));
         world.pass(20_000);
-        assert_eq!(
-            (world.result(number), world.runner("app").as_str()),
-            (Some(DeploymentResult::Failed), "a")
-        );
+        assert_eq!(world.result(number), Some(DeploymentResult::Failed));
+        assert_eq!(world.runner("app").as_str(), "a");
     }
     assert!(failure(&world, 3).contains("after default/migrate"), "{}", failure(&world, 3));
 }
 
 #[test]
 fn later_deployment_reverts_to_the_last_success() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(6000);
     world.deploy(&[web("bad", |_| {})]);
     world.pass(60_000);
@@ -132,22 +124,18 @@ fn paused_generation_is_checked_against_the_quota_again() {
 
 #[test]
 fn revert_includes_replicas_that_only_the_superseded_deployment_updated() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(17_000);
     assert_eq!(world.runners(), ["b", "b", "a"]);
     world.deploy(&[web("bad", |_| {})]);
     world.pass(60_000);
-    assert_eq!(
-        (world.runners(), world.result(3)),
-        (["a"; 3].map(String::from), Some(DeploymentResult::Reverted))
-    );
+    assert_eq!(world.runners(), ["a"; 3].map(String::from));
+    assert_eq!(world.result(3), Some(DeploymentResult::Reverted));
 }
 
 #[test]
 fn replicas_that_a_restarted_daemon_checks_again_are_not_replaced_together() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     world.pass(5000);
     for name in ["web-1", "web-2"] {
         world.cluster.ok(report(world.host(name), name, 1, running(1, HealthStatus::Pending)));

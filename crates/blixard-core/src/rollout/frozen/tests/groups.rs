@@ -47,10 +47,6 @@ fn restarted_replica_runs_while_its_clients_leave() {
     assert_eq!(world.starts, ["web-1:a"]);
 }
 
-fn names(world: &World) -> Vec<String> {
-    world.cluster.state.vms.keys().map(|id| id.name().to_string()).collect()
-}
-
 fn sized(runner: &'static str, replicas: Option<u32>) -> Attribute {
     web(runner, |rollout| (rollout.replicas, rollout.canary) = (replicas, u32::from(replicas.is_some())))
 }
@@ -62,16 +58,16 @@ fn failed_change_of_replicas_keeps_the_old_vms() {
         changes.into_iter().flat_map(|change| [(change, OnFailure::RevertVm), (change, OnFailure::RevertAll)])
     {
         let mut world = World::with(&[sized("a", before)]);
-        let old = names(&world);
+        let old = world.names();
         world.cluster.ok(deployment(&[sized("bad", after)], on_failure));
         world.pass(120_000);
-        assert_eq!((names(&world), world.result(2)), (old.clone(), Some(DeploymentResult::Reverted)));
+        assert_eq!((world.names(), world.result(2)), (old.clone(), Some(DeploymentResult::Reverted)));
         let state = &world.cluster.state;
-        assert_eq!(state.members_of(&vm("web")).len(), old.len());
-        assert!(state.vms.iter().all(|(id, one)| state.serves(id, one) && !one.rollout.surplus));
+        assert_eq!(state.members_of(&vm("web")).len(), old.split(' ').count());
+        assert!(state.vms.iter().all(|(id, record)| state.serves(id, record) && !record.rollout.surplus));
         world.deploy(&[sized("b", after)]);
         world.pass(60_000);
-        assert_eq!(names(&world).len(), after.unwrap_or(1) as usize);
+        assert_eq!(world.cluster.state.vms.len(), after.unwrap_or(1) as usize);
     }
 }
 
@@ -85,7 +81,7 @@ fn surplus_replicas_serve_until_the_others_are_updated() {
     assert_eq!(world.cluster.state.rollouts.deployments.len(), 2, "the second deployment joins the first");
     assert!(world.cluster.state.serves(&vm("web-2"), world.cluster.vm("web-2")));
     world.pass(20_000);
-    assert_eq!(names(&world), ["web-0"]);
+    assert_eq!(world.names(), "web-0");
 }
 
 #[test]
@@ -101,10 +97,8 @@ fn abort_rollback_and_old_flake_keep_surplus_replicas() {
         world.pass(5000);
         undo(&mut world);
         world.pass(60_000);
-        assert_eq!(
-            (world.runners(), world.cluster.state.budget(&vm("web")).serving),
-            (["a"; 3].map(str::to_owned), 3)
-        );
+        assert_eq!(world.runners(), ["a"; 3].map(str::to_owned));
+        assert_eq!(world.cluster.state.budget(&vm("web")).serving, 3);
     }
 }
 
@@ -116,7 +110,7 @@ fn failed_scaling_cannot_raise_use_twice() {
     ));
     world.deploy(&[sized("bad", Some(1)), plain("db", "a", &[])]);
     world.pass(120_000);
-    assert_eq!(names(&world).len(), 4);
+    assert_eq!(world.cluster.state.vms.len(), 4);
     assert!(refusal(&mut world, &[sized("bad", Some(1)), plain("cache", "a", &[])]).contains("quota"));
 }
 

@@ -32,7 +32,8 @@ fn failed_generation_stays_marked_after_the_next_update() {
     assert_eq!(outcomes(&world, "web-0"), [Healthy, Failed, Healthy]);
     assert_eq!(outcomes(&world, "web-1"), [Healthy, Unproven, Healthy]);
     let (state, db) = (&world.cluster.state, world.cluster.vm("db"));
-    let numbers: Vec<u64> = db.generations.values().map(|one| added_by(state, one).unwrap().0).collect();
+    let numbers: Vec<u64> =
+        db.generations.values().map(|generation| added_by(state, generation).unwrap().0).collect();
     assert_eq!(numbers, [1, 2, 3]);
     assert_eq!(replaced_by(state, &vm("db"), db, GenerationNumber(3)), Some(GenerationNumber(1)));
 }

@@ -78,7 +78,7 @@ fn failing_option_of_a_check_is_rolled_back() {
     let check = serde_json::from_str(r#"{"kind": "http", "port": 80, "path": "/"}"#).unwrap();
     let checked = changed(|spec| spec.health.checks = vec![check]);
     let mut world = World::with(std::slice::from_ref(&checked));
-    let Command::Deploy(mut deploy) = deployment(&[checked], OnFailure::RevertVm) else { panic!() };
+    let mut deploy = flake_deploy(&[checked]);
     let options = HttpOptions { status: Some(204), ..HttpOptions::default() };
     deploy.rollout.check_options.insert(vm("web"), [(0, options)].into());
     world.cluster.ok(Command::Deploy(deploy));

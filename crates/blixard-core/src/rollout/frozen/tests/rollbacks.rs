@@ -40,9 +40,7 @@ fn deployment_does_not_overwrite_rollback_during_its_build() {
     let base_revision = Some(world.cluster.state.applied.revision());
     roll_back(&mut world, UNDO).unwrap();
     for (runner, is_accepted) in [("b", false), ("c", false), ("a", true)] {
-        let Command::Deploy(deploy) = deployment(&[plain("db", runner, &[])], OnFailure::RevertVm) else {
-            panic!()
-        };
+        let deploy = flake_deploy(&[plain("db", runner, &[])]);
         let result = world.cluster.apply(Command::Deploy(Deploy { base_revision, ..deploy }));
         assert_eq!(result.is_ok(), is_accepted, "{runner}: {result:?}");
     }
@@ -165,9 +163,7 @@ fn rollback_ignores_the_flake_of_another_tenant_with_the_same_name() {
         ("path:/a", "app", "b"),
         ("path:/b", "blog/app", "b"),
     ] {
-        let Command::Deploy(deploy) = deployment(&[plain(name, runner, &[])], OnFailure::RevertVm) else {
-            panic!()
-        };
+        let deploy = flake_deploy(&[plain(name, runner, &[])]);
         let named = Some(NamedFlake { name: "infra".parse().unwrap(), commit: None });
         world.cluster.ok(Command::Deploy(Deploy { source: source.parse().unwrap(), named, ..deploy }));
         world.pass(5000);
@@ -177,9 +173,7 @@ fn rollback_ignores_the_flake_of_another_tenant_with_the_same_name() {
 }
 
 fn deploy_preview(world: &mut World, runner: &'static str) {
-    let Command::Deploy(deploy) = deployment(&[plain("preview", runner, &[])], OnFailure::RevertVm) else {
-        panic!()
-    };
+    let deploy = flake_deploy(&[plain("preview", runner, &[])]);
     world.cluster.ok(Command::Deploy(Deploy { source: "path:/preview".parse().unwrap(), ..deploy }));
     world.pass(1500);
 }

@@ -44,8 +44,7 @@ fn group_returns_from_zero() {
 
 #[test]
 fn rollback_undoes_the_deployment_for_added_replicas_too() {
-    let mut world = World::with(&[web("a", |_| {})]);
-    world.deploy(&[web("b", |_| {})]);
+    let mut world = World::updating();
     assert!(world.scale("web", 4).unwrap_err().contains("while deployment 2 updates it"));
     world.pass(60_000);
     world.scale("web", 4).unwrap();

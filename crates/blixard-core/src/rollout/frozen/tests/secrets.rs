@@ -45,10 +45,8 @@ fn replicas_keep_the_previous_value_until_their_turn() {
     let mut world = World::with(&[manual]);
     world.cluster.ok(set("key", "second"));
     world.pass(60_000);
-    assert_eq!(
-        (world.secrets(), world.wait_of("web-1")),
-        (["second", "first", "first"], Some(Wait::Promotion(2)))
-    );
+    assert_eq!(world.secrets(), ["second", "first", "first"]);
+    assert_eq!(world.wait_of("web-1"), Some(Wait::Promotion(2)));
     world.control(2, Control::Promote).unwrap();
     world.pass(60_000);
     assert_eq!((world.result(2), world.least_backends), (Some(DeploymentResult::Succeeded), 2));
@@ -61,10 +59,9 @@ fn bad_value_is_taken_back_from_every_user() {
     world.cluster.ok(set("key", "bad"));
     world.pass(60_000);
     assert_eq!((world.result(2), world.least_backends), (Some(DeploymentResult::Reverted), 2));
-    assert_eq!(
-        (world.secrets(), world.secret("db"), world.current()),
-        (["first"; 3], Some("first"), "first")
-    );
+    assert_eq!(world.secrets(), ["first"; 3]);
+    assert_eq!(world.secret("db"), Some("first"));
+    assert_eq!(world.current(), "first");
     assert!(world.cluster.state.vms.values().all(|vm| world.cluster.state.runs_healthy(vm)));
     assert_eq!(world.cluster.state.rollouts.deployments.len(), 2);
 }
@@ -73,12 +70,8 @@ fn bad_value_is_taken_back_from_every_user() {
 fn failed_vm_gets_the_value_at_once_and_reverts_nothing() {
     let mut world = World::with(&[using(plain("db", "a", &[]))]);
     let (node, Epoch(epoch)) = (world.host("db"), world.cluster.vm("db").last_epoch);
-    world.cluster.ok(report(
-        node,
-        "db",
-        epoch,
-        running(1, HealthStatus::Unhealthy { reason: "login".into() }),
-    ));
+    let unhealthy = HealthStatus::Unhealthy { reason: "login".into() };
+    world.cluster.ok(report(node, "db", epoch, running(1, unhealthy)));
     world.cluster.ok(set("key", "bad"));
     world.pass(5000);
     assert_eq!((world.starts[0].as_str(), world.current()), ("db:a+bad", "bad"));
@@ -154,10 +147,9 @@ fn staged_values_are_applied_in_one_deployment() {
     assert_eq!((world.starts.len(), world.current()), (0, "first"));
     world.cluster.ok(change(ValueCommand::Apply { ids: ids.clone() }));
     world.pass(60_000);
-    assert_eq!(
-        (world.starts.len(), world.current(), world.cluster.state.secrets.values.len()),
-        (3, "second", 2)
-    );
+    assert_eq!(world.starts.len(), 3);
+    assert_eq!(world.current(), "second");
+    assert_eq!(world.cluster.state.secrets.values.len(), 2);
     assert!(world.cluster.apply(change(ValueCommand::Apply { ids })).is_err());
     let rollback = |id: &str, confirm| change(ValueCommand::Rollback { id: id.parse().unwrap(), confirm });
     world.cluster.ok(rollback("key", false));

@@ -16,6 +16,13 @@ pub(super) fn single(runner: &'static str) -> Attribute {
     web(runner, |rollout| (rollout.replicas, rollout.strategy) = (None, UpdateStrategy::Surge))
 }
 
+/// Deployment 2 has just started the second instance of `web`, with the runner `b`.
+fn surging() -> World {
+    let mut world = World::with(&[single("a")]);
+    world.deploy(&[single("b")]);
+    world
+}
+
 fn group(runner: &'static str) -> Attribute {
     web(runner, |rollout| (rollout.canary, rollout.strategy) = (1, UpdateStrategy::Surge))
 }
@@ -84,8 +91,7 @@ fn failed_generation_never_gets_traffic() {
 
 #[test]
 fn failure_of_the_host_gets_a_second_attempt() {
-    let mut world = World::with(&[single("a")]);
-    world.deploy(&[single("b")]);
+    let mut world = surging();
     world.pass(500);
     let failure = VmReport::HostFailed { generation: GenerationNumber(2), reason: "no peer".into() };
     world.cluster.ok(report(world.host("web--surge"), "web--surge", 2, failure));
@@ -104,10 +110,8 @@ fn all_replicas_serve_throughout_canary_and_revert() {
     world.pass(10_000);
     world.control(2, Control::Abort).unwrap();
     world.pass(30_000);
-    assert_eq!(
-        (world.result(2), world.runners()),
-        (Some(DeploymentResult::Aborted), ["a"; 3].map(String::from))
-    );
+    assert_eq!(world.result(2), Some(DeploymentResult::Aborted));
+    assert_eq!(world.runners(), ["a"; 3].map(String::from));
     assert_eq!((world.least_backends, WEB.map(|name| world.host(name))), (3, hosts));
 }
 
@@ -143,8 +147,7 @@ fn cancelled_drain_deletes_the_second_instance() {
 #[test]
 fn later_deployment_joins_replaces_or_cancels_the_surge() {
     for (next, starts) in [("b", "web--surge:b"), ("c", "web--surge:b web--surge:c"), ("a", "web--surge:b")] {
-        let mut world = World::with(&[single("a")]);
-        world.deploy(&[single("b")]);
+        let mut world = surging();
         world.pass(500);
         world.deploy(&[single(next)]);
         world.pass(10_000);
@@ -155,14 +158,12 @@ fn later_deployment_joins_replaces_or_cancels_the_surge() {
 
 #[test]
 fn stop_or_deletion_ends_both_instances() {
-    let mut world = World::with(&[single("a")]);
-    world.deploy(&[single("b")]);
+    let mut world = surging();
     world.cluster.ok(desired("web", Desired::Stopped));
     world.pass(2000);
     assert_eq!((world.names().as_str(), world.runner("web").as_str()), ("web", "b"));
     for delay_ms in [500, 1000, 5000] {
-        let mut world = World::with(&[single("a")]);
-        world.deploy(&[single("b")]);
+        let mut world = surging();
         world.pass(delay_ms);
         world.cluster.ok(delete("web"));
         world.pass(5000);
@@ -175,8 +176,7 @@ fn stop_or_deletion_ends_both_instances() {
 #[test]
 fn data_is_kept_and_deleted_under_the_own_name() {
     let swapped = || {
-        let mut world = World::with(&[single("a")]);
-        world.deploy(&[single("b")]);
+        let mut world = surging();
         world.pass(1000);
         world
     };
@@ -215,8 +215,7 @@ fn lack_of_capacity_or_quota_is_refused_at_once() {
 
 #[test]
 fn rollback_without_room_restarts_the_vm() {
-    let mut world = World::with(&[single("a")]);
-    world.deploy(&[single("b")]);
+    let mut world = surging();
     world.pass(5000);
     world.cluster.ok(policy(r#"{"tenants": {"default": {"quota": {"vms": 1}}}}"#));
     world.command(RolloutCommand::Rollback { to: None }).unwrap();

@@ -17,11 +17,9 @@ fn switch_keeps_the_budget_and_the_last_backend() {
             let mut world = World::with(&[switching("a", replicas)]);
             world.deploy(&[switching(runner, replicas)]);
             world.pass(60_000);
-            assert_eq!(
-                (world.result(2), world.starts.len(), world.least_backends),
-                (Some(result), 0, backends),
-                "{replicas:?} {runner}"
-            );
+            assert_eq!(world.result(2), Some(result), "{replicas:?} {runner}");
+            assert_eq!(world.starts.len(), 0, "{replicas:?} {runner}");
+            assert_eq!(world.least_backends, backends, "{replicas:?} {runner}");
         }
     }
 }
@@ -80,7 +78,7 @@ fn memory_restarts_and_a_port_switches() {
 fn gaps_are_sought_once_for_a_group_and_not_for_a_restart() {
     let world = World::with(&[switching("a", Some(3))]);
     let switches = |next: Attribute, rollback_data| {
-        let Command::Deploy(mut deploy) = deployment(&[next], OnFailure::RevertVm) else { panic!() };
+        let mut deploy = flake_deploy(&[next]);
         deploy.rollout.protection.entry(vm("web")).or_default().rollback_data = rollback_data;
         switch_gaps::switches(&world.cluster.state, &deploy.vms, &deploy.rollout).len()
     };

@@ -182,10 +182,9 @@ fn overlapping_run_is_skipped() {
     cluster.ok(fire(1, 60_000));
     cluster.ok(fire(1, 120_000));
     attempt(&mut cluster, succeeded());
-    assert_eq!(
-        (results(&cluster).len(), cluster.vm("job").task.skipped, is_planned(&cluster)),
-        (1, 1, false)
-    );
+    assert_eq!(results(&cluster).len(), 1);
+    assert_eq!(cluster.vm("job").task.skipped, 1);
+    assert!(!is_planned(&cluster));
     assert_eq!(cluster.apply(fire(1, 120_000)), Err(not_due()));
 }
 

@@ -4,11 +4,9 @@ use std::assert_matches;
 
 use blixard_model::Definition;
 
-use crate::fixture::{
-    Cluster, definition, deploy, facts, place, report, running, session, spec, starting, vm,
-};
+use crate::fixture::{Cluster, definition, deploy, facts, place, report, session, spec, starting, vm};
+use crate::model::VmReport;
 use crate::model::rejection::Rejection;
-use crate::model::{HealthStatus, VmReport};
 use crate::scheduler::plan;
 
 const DEVICE: &str = "0000:01:00.0";
@@ -28,15 +26,8 @@ fn with_device() -> Definition {
     Definition { devices: vec![DEVICE.to_owned()], ..spec(100) }
 }
 
-/// Runs a VM on host 1.
-fn run(cluster: &mut Cluster, name: &str, spec: Definition) {
-    cluster.deploy(name, "r1", spec);
-    cluster.ok(place(name, 1, 1));
-    cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
-}
-
 fn planned(cluster: &Cluster) -> Vec<u64> {
-    plan(&cluster.state, cluster.at).placements.iter().map(|one| one.node.0).collect()
+    plan(&cluster.state, cluster.at).placements.iter().map(|placement| placement.node.0).collect()
 }
 
 #[test]
@@ -60,7 +51,7 @@ fn each_device_serves_one_vm() {
 #[test]
 fn device_is_held_until_its_generation_stops() {
     let mut cluster = cluster();
-    run(&mut cluster, "a", with_device());
+    cluster.deploy_running("a", 1, with_device());
     cluster.deploy("a", "r2", spec(100));
     cluster.deploy("b", "r1", with_device());
     let refused = cluster.apply(place("b", 1, 1));
@@ -72,12 +63,12 @@ fn device_is_held_until_its_generation_stops() {
 #[test]
 fn generation_needing_used_device_moves_or_is_rejected() {
     let mut cluster = cluster();
-    run(&mut cluster, "a", with_device());
-    run(&mut cluster, "b", spec(100));
-    run(&mut cluster, "c", spec(100));
+    cluster.deploy_running("a", 1, with_device());
+    cluster.deploy_running("b", 1, spec(100));
+    cluster.deploy_running("c", 1, spec(100));
     let next = |name| definition(name, "r2", with_device());
     let refused = cluster.apply(deploy(vec![next("b"), next("c")])).unwrap_err();
-    assert_matches!(&refused, Rejection::NoPlace { vm: of, .. } if *of == vm("c"), "{refused}");
+    assert_matches!(&refused, Rejection::NoPlace { vm: id, .. } if *id == vm("c"), "{refused}");
     cluster.ok(deploy(vec![next("b")]));
     cluster.ok(report(1, "b", 1, VmReport::Stopped));
     assert_eq!(planned(&cluster), [2]);

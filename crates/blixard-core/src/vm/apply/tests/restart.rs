@@ -4,26 +4,18 @@ use std::assert_matches;
 
 use blixard_model::{Epoch, NodeId};
 
-use crate::fencing::assignment::{Intent, assignments_of};
-use crate::fixture::{
-    Cluster, delete, desired, facts, failed, place, report, restart, running, session, spec, vm,
-};
+use crate::fencing::assignment::Intent;
+use crate::fixture::{Cluster, delete, desired, facts, failed, place, report, restart, session, spec, vm};
 use crate::model::command::{Command, FenceCommand, Outcome};
 use crate::model::rejection::Rejection;
-use crate::model::{Desired, Eligibility, HealthStatus, InPartition, Restart, VmReport};
+use crate::model::{Desired, Eligibility, InPartition, Restart, VmReport};
 use crate::scheduler;
 use crate::time::UnixMillis;
 
 fn healthy_web() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    cluster.deploy("web", "a", spec(600));
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, spec(600));
     cluster
-}
-
-fn intent(cluster: &Cluster) -> Intent {
-    assignments_of(&cluster.state, NodeId(1)).assignments[&vm("web")].intent.clone()
 }
 
 fn planned(cluster: &Cluster) -> Vec<Epoch> {
@@ -36,12 +28,12 @@ fn restart_stops_vm_and_places_it_again() {
     let mut cluster = healthy_web();
     assert_matches!(cluster.ok(restart("web")), Outcome::Changed { .. });
     assert_eq!(cluster.ok(restart("web")), Outcome::Unchanged);
-    assert_eq!(intent(&cluster), Intent::Stop);
+    assert_eq!(cluster.intent_on(1, "web"), Intent::Stop);
     assert_eq!(planned(&cluster), []);
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     assert_eq!(planned(&cluster), [Epoch(2)]);
     cluster.ok(place("web", 1, 2));
-    assert_matches!(intent(&cluster), Intent::Run(_));
+    assert_matches!(cluster.intent_on(1, "web"), Intent::Run(_));
 }
 
 #[test]
@@ -120,7 +112,10 @@ fn cordoned_host_takes_own_vm_as_last_resort() {
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     let planned = |cluster: &Cluster| {
         let placements = crate::scheduler::plan(&cluster.state, cluster.at).placements;
-        placements.into_iter().map(|one| (one.vm.to_string(), one.node.0)).collect::<Vec<_>>()
+        placements
+            .into_iter()
+            .map(|placement| (placement.vm.to_string(), placement.node.0))
+            .collect::<Vec<_>>()
     };
     assert_eq!(planned(&cluster), [("default/web".to_owned(), 1)]);
     assert_matches!(cluster.apply(place("new", 1, 1)), Err(Rejection::Cordoned { .. }));

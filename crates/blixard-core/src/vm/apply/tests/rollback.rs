@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 
-use blixard_model::definition::{Interface, InterfaceKind, VmKind, VolumeKind};
+use blixard_model::definition::{VmKind, VolumeKind};
 use blixard_model::{Definition, GenerationNumber};
 
+use crate::apply::tests::{host_failure, no_answer, tap_interface};
 use crate::cluster::state::version::StateMachineVersion;
 use crate::deploy::progress::{Stage, stages};
 use crate::fixture::{
@@ -15,15 +16,13 @@ use crate::model::{Desired, EventKind, HealthStatus, VmReport};
 use crate::vm::rules::retry::FAILURES_MAX;
 
 fn unhealthy(generation: u64) -> VmReport {
-    running(generation, HealthStatus::Unhealthy { reason: "no answer".into() })
+    running(generation, no_answer())
 }
 
 /// `web` was healthy with the first spec, and its target is now the second.
 fn upgraded(first: Definition, second: Definition) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    cluster.deploy("web", "a", first);
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, first);
     cluster.deploy("web", "b", second);
     cluster
 }
@@ -61,10 +60,10 @@ fn unhealthy_generation_rolls_back_to_last_healthy() {
     assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0));
     cluster.ok(place("web", 1, 2));
     cluster.ok(report(1, "web", 2, running(1, HealthStatus::Healthy)));
-    let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into(), &[].into())[..] else {
+    let [(_, Stage::Failed(reason))] = &stages(&cluster.state, &vms, &[].into(), &[].into())[..] else {
         panic!()
     };
-    assert_eq!(told, "rolled back to generation 1: generation 3 did not become healthy: no answer");
+    assert_eq!(reason, "rolled back to generation 1: generation 3 did not become healthy: no answer");
 }
 
 #[test]
@@ -90,14 +89,12 @@ fn failure_of_other_or_proven_generation_does_not_roll_back() {
 /// Rolls back a crashing generation 2, applies the `last` report about generation 1, and returns the deployment's stage.
 fn stage_after_rollback(last: Option<VmReport>) -> Stage {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    cluster.deploy("web", "a", spec(100));
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, spec(100));
     let Outcome::Deployed { vms, .. } = cluster.deploy("web", "b", spec(100)) else { panic!() };
     cluster.ok(report(1, "web", 1, failed(2, "boom")));
-    if let Some(one) = last {
+    if let Some(status) = last {
         cluster.ok(place("web", 1, 2));
-        cluster.ok(report(1, "web", 2, one));
+        cluster.ok(report(1, "web", 2, status));
     }
     stages(&cluster.state, &vms, &[].into(), &[].into()).remove(0).1
 }
@@ -135,11 +132,8 @@ fn version_1_rolls_back_after_five_failed_starts() {
         cluster.ok(place("web", 1, epoch));
         cluster.ok(report(1, "web", epoch, failed(2, "boom")));
     }
-    assert_eq!(
-        (target(&cluster), cluster.vm("web").failures),
-        (1, 0),
-        "the old generation starts without backoff"
-    );
+    assert_eq!(target(&cluster), 1, "the old generation starts without backoff");
+    assert_eq!(cluster.vm("web").failures, 0, "the old generation starts without backoff");
 }
 
 #[test]
@@ -155,8 +149,7 @@ fn host_failures_roll_back_by_the_health_deadline() {
         for epoch in 2..2 + u64::from(attempts) {
             assert_eq!(target(&cluster), 2, "version {version}, deadline {deadline_ms}");
             cluster.ok(place("web", 1, epoch));
-            let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
-            cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason: reason.into() }));
+            cluster.ok(report(1, "web", epoch, host_failure(2, "there is no bridge br1")));
         }
         let after = (target(&cluster), cluster.vm("web").tries());
         assert_eq!(after, (1, 0), "version {version}, deadline {deadline_ms}");
@@ -183,17 +176,7 @@ fn first_generation_cannot_roll_back() {
 }
 
 fn tap() -> Definition {
-    let (id, mac) = ("vm-web".to_owned(), "02:00:00:00:00:01".to_owned());
-    let mut spec = spec(100);
-    spec.interfaces = vec![Interface {
-        kind: InterfaceKind::Tap,
-        id,
-        mac,
-        bridge: None,
-        multi_queue: false,
-        macvtap: None,
-    }];
-    spec
+    Definition { interfaces: vec![tap_interface("vm-web", "02:00:00:00:00:01")], ..spec(100) }
 }
 
 #[test]
@@ -203,9 +186,7 @@ fn rollback_waits_for_claim_of_other_vm() {
     cluster.deploy("zed", "z", tap());
     cluster.ok(place("zed", 2, 1));
     cluster.deploy("zed", "y", spec(100));
-    cluster.deploy("web", "a", tap());
-    cluster.ok(place("web", 1, 1));
-    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster.deploy_running("web", 1, tap());
     cluster.deploy("web", "b", tap());
     cluster.ok(report(2, "zed", 1, running(1, HealthStatus::Pending)));
     cluster.ok(report(1, "web", 1, unhealthy(2)));

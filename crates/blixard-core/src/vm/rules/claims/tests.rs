@@ -1,9 +1,10 @@
 use std::collections::BTreeSet;
 
 use blixard_model::HostSettings;
-use blixard_model::definition::{ConstraintOperator, Interface, InterfaceKind, RunnerFacts};
+use blixard_model::definition::{ConstraintOperator, InterfaceKind, RunnerFacts};
 
 use super::*;
+use crate::apply::tests::tap_interface;
 use crate::cluster::state::version::StateMachineVersion;
 use crate::fixture::{
     Cluster, definition, delete, deploy, desired, facts, place, report, running, session, spec, starting, vm,
@@ -14,17 +15,7 @@ use crate::time::UnixMillis;
 
 /// A spec with a tap of this name and MAC address.
 fn with_tap(id: &str, mac: &str) -> Definition {
-    let mut spec = spec(10);
-    let (id, mac) = (id.to_owned(), mac.to_owned());
-    spec.interfaces = vec![Interface {
-        kind: InterfaceKind::Tap,
-        id,
-        mac,
-        bridge: None,
-        multi_queue: false,
-        macvtap: None,
-    }];
-    spec
+    Definition { interfaces: vec![tap_interface(id, mac)], ..spec(10) }
 }
 
 fn mac(last: u8) -> String {
@@ -63,12 +54,8 @@ fn claims_are_exclusive_across_hosts() {
 #[test]
 fn claims_are_exclusive_within_deployment() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    let mut specs = [spec(10), spec(10)];
-    for spec in &mut specs {
-        spec.vsock_cid = Some(7);
-    }
-    let [one, other] = specs;
-    let both = deploy(vec![definition("db", "r1", one), definition("web", "r2", other)]);
+    let with_cid = || Definition { vsock_cid: Some(7), ..spec(10) };
+    let both = deploy(vec![definition("db", "r1", with_cid()), definition("web", "r2", with_cid())]);
     assert_eq!(cluster.apply(both), Err(claimed("web", "the vsock context id 7", "db")));
     assert!(cluster.state.vms.is_empty());
 }

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use blixard_model::{Epoch, GenerationNumber, NodeId, VmId, VolumeId, VolumeName};
+use blixard_model::{Epoch, GenerationNumber, NodeId, VmId, VolumeId};
 
 use super::oracle::{self, Content};
 use super::{Contents, World};
-use crate::data::backups::ListedBackup;
-use crate::data::state::{DataId, Operation, SnapshotKey};
+use crate::data::apply::tests::{data_report, report_on};
+use crate::data::backups::{ListedBackup, removable};
+use crate::data::state::{DataId, Operation, SnapshotKey, volume_id};
 use crate::fencing::assignment::data::{Kept, OperationOrder, Step, Upload};
 use crate::fencing::assignment::{Intent, RunIntent, assignments_of};
-use crate::fixture::{copied, daemon, failed, report, running, starting};
-use crate::model::command::{Command, DataCommand, DataReport, PhaseStatus};
+use crate::fixture::{copied, failed, report, running, starting};
+use crate::model::command::{DataReport, PhaseStatus};
 use crate::model::{Creation, HealthStatus, VmReport};
+use crate::time::UnixMillis;
 
 #[derive(Default)]
 pub(super) struct Host {
@@ -28,10 +30,6 @@ pub(super) struct Host {
     /// The placement that has last used the share in place.
     place_user: Option<(VmId, Epoch)>,
     pub(super) guests: BTreeMap<VmId, (Epoch, GenerationNumber)>,
-}
-
-pub(super) fn named(vm: &VmId, name: &VolumeName) -> VolumeId {
-    VolumeId { vm: vm.clone(), name: name.clone() }
 }
 
 fn snapshot_dir(vm: &VmId, key: &SnapshotKey) -> (VmId, String) {
@@ -53,15 +51,14 @@ impl Host {
     }
 
     fn get(&self, volume: &VolumeId, instance: Epoch) -> Option<Content> {
-        self.images
-            .get(&(volume.clone(), instance))
-            .copied()
-            .filter(|_| self.register.get(volume) == Some(&instance))
+        let is_registered = self.register.get(volume) == Some(&instance);
+        if is_registered { self.images.get(&(volume.clone(), instance)).copied() } else { None }
     }
 
     fn capture(&self, vm: &VmId, order: &OperationOrder) -> Option<Contents> {
         let read = |name, instance| {
-            self.get(&named(vm, name), instance).filter(|_| !self.imports.contains_key(&named(vm, name)))
+            let volume = volume_id(vm, name);
+            if self.imports.contains_key(&volume) { None } else { self.get(&volume, instance) }
         };
         order.volumes.iter().map(|(name, image)| Some((name.clone(), read(name, image.instance)?))).collect()
     }
@@ -73,11 +70,7 @@ impl World {
     }
 
     pub(super) fn report_data(&mut self, node: u64, report: DataReport) {
-        self.submit(Command::Data(DataCommand::Report {
-            node: NodeId(node),
-            daemon: daemon(node, 1),
-            report,
-        }));
+        self.submit(data_report(node, report));
     }
 
     pub(super) fn run_host(&mut self, node: u64) {
@@ -90,7 +83,7 @@ impl World {
         for (id, assignment) in &grant.assignments {
             let awaits_snapshot =
                 matches!(&assignment.intent, Intent::Run(run) if run.orders.awaits_snapshot);
-            let news = if awaits_snapshot && self.cluster.at.0.is_multiple_of(3) {
+            let statuses = if awaits_snapshot && self.cluster.at.0.is_multiple_of(3) {
                 // The host is still fetching the generation.
                 Vec::new()
             } else if let Intent::Run(run) = &assignment.intent
@@ -101,7 +94,7 @@ impl World {
                 self.host(node).guests.remove(id);
                 vec![VmReport::Stopped]
             };
-            reports.extend(news.into_iter().map(|news| (id, assignment.epoch, news)));
+            reports.extend(statuses.into_iter().map(|status| (id, assignment.epoch, status)));
         }
         for (id, epoch) in &grant.discarded {
             self.host(node).images.retain(|(volume, _), _| volume.vm != *id);
@@ -110,15 +103,15 @@ impl World {
         }
         for (id, volumes) in &grant.deleted_volumes {
             for (name, instance) in volumes {
-                self.host(node).images.remove(&(named(id, name), *instance));
+                self.host(node).images.remove(&(volume_id(id, name), *instance));
                 reports.push((id, *instance, VmReport::VolumeGone { volume: name.clone() }));
             }
         }
         for (id, order) in &grant.data.operations {
             self.run_order(node, id, order);
         }
-        for (id, epoch, news) in reports {
-            self.submit(report(node, &id.to_string(), epoch.0, news));
+        for (id, epoch, status) in reports {
+            self.submit(report(node, &id.to_string(), epoch.0, status));
         }
         for (vm, snapshot) in grant.data.deleted_snapshots {
             self.host(node).snapshots.remove(&snapshot_dir(&vm, &snapshot));
@@ -132,7 +125,8 @@ impl World {
         let (state, host) = (&self.cluster.state, self.hosts.get_mut(&node).unwrap());
         let starts = host.guests.insert(id.clone(), (epoch, run.generation)) != Some((epoch, run.generation));
         let is_missing = |name, instance| {
-            host.get(&named(id, name), instance).is_none() && !host.imports.contains_key(&named(id, name))
+            host.get(&volume_id(id, name), instance).is_none()
+                && !host.imports.contains_key(&volume_id(id, name))
         };
         if run
             .volumes
@@ -148,22 +142,20 @@ impl World {
                 .is_some_and(|(other, epoch)| host.guests.get(&other).is_some_and(|guest| guest.0 == epoch));
             self.oracle.require(!is_shared, "two guests write to one share");
             // A deployment says that the path is used with whatever data it has, unless some volume has the data already.
-            let owners = state
-                .volumes
-                .values()
-                .flat_map(BTreeMap::values)
-                .filter(|record| record.image == path.encode())
-                .count();
+            let records = state.volumes.values().flat_map(BTreeMap::values);
+            let owners = records.filter(|record| record.image == path.encode()).count();
             let names = run
                 .spec
                 .storage()
                 .filter(|declared| declared.backing == path && (owners == 1 || self.oracle.has_recovered));
-            self.oracle.announced.extend(names.map(|declared| named(id, &declared.volume_name().unwrap())));
+            self.oracle
+                .announced
+                .extend(names.map(|declared| volume_id(id, &declared.volume_name().unwrap())));
         }
         let protected =
             state.data.trials.get(id).and_then(|trial| state.data.snapshot(id, trial.snapshot()?));
         for (name, instance) in &run.volumes {
-            let volume = named(id, name);
+            let volume = volume_id(id, name);
             if let Some(imported) = host.imports.remove(&volume) {
                 let replaced = host.put(&volume, instance.epoch, imported);
                 host.replaced.extend(replaced);
@@ -198,12 +190,8 @@ impl World {
             self.cluster.state.data.operations.get(id).filter(|open| open.id == order.key.operation).cloned();
         let Some((open, step)) = open.zip(order.step.as_ref()) else { return };
         if let (Step::Receive(_), Some(moved)) = (step, open.as_move()) {
-            self.submit(report(
-                node,
-                &id.to_string(),
-                moved.epoch.0,
-                copied(open.generation.map_or(0, |generation| generation.0), None),
-            ));
+            let generation = open.generation.map_or(0, |generation| generation.0);
+            self.submit(report(node, &id.to_string(), moved.epoch.0, copied(generation, None)));
             return;
         }
         let is_done = self.below(8) > 0 && self.execute(node, &open, order, step).is_some();
@@ -212,13 +200,13 @@ impl World {
             let arrived = order
                 .identities
                 .iter()
-                .map(|(name, identity)| ((named(id, name), order.volumes[name].instance), *identity));
+                .map(|(name, identity)| ((volume_id(id, name), order.volumes[name].instance), *identity));
             self.host(node).identities.extend(arrived);
             PhaseStatus::Done(crate::fixture::equal_closure())
         } else {
             PhaseStatus::Failed("full".into())
         };
-        self.report_data(node, DataReport::Phase { operation: open.id, phase: open.phase, status });
+        self.submit(report_on(node, &open, status));
     }
 
     fn execute(&mut self, node: u64, open: &Operation, order: &OperationOrder, step: &Step) -> Option<()> {
@@ -237,24 +225,19 @@ impl World {
             Step::CopySnapshot(key) => {
                 let copies = host.snapshot(id, key).and_then(read);
                 let warning = format!("snapshot {} lacks", key.name);
-                let is_known = self
-                    .cluster
-                    .state
-                    .data
-                    .ended
-                    .iter()
-                    .filter_map(|operation| operation.end.as_ref()?.result.reason())
-                    .any(|reason| reason.contains(&warning));
+                let mut ends = self.cluster.state.data.ended.iter().filter_map(|ended| ended.end.as_ref());
+                let is_known =
+                    ends.any(|end| end.result.reason().is_some_and(|text| text.contains(&warning)));
                 self.oracle.require(
                     copies.is_some() || is_known || self.oracle.has_recovered,
                     "a snapshot cannot be read",
                 );
                 host.work.insert(work, copies?);
             }
-            Step::Download(wanted) => drop(
-                host.work
-                    .insert(work, read(&self.repository.iter().find(|(backup, _)| backup.id == *wanted)?.1)?),
-            ),
+            Step::Download(wanted) => {
+                let (_, stored) = self.repository.iter().find(|(backup, _)| backup.id == *wanted)?;
+                host.work.insert(work, read(stored)?);
+            }
             Step::Keep(key) => drop(host.snapshots.insert(snapshot_dir(id, key), host.work.remove(&work)?)),
             Step::Install { kept, .. } => return self.install(node, open, order, kept.as_ref()),
             Step::Upload(upload) => {
@@ -263,7 +246,7 @@ impl World {
             }
             Step::Rename(rename) => {
                 for (name, (old, instance)) in &rename.volumes {
-                    let (from, to) = (named(&rename.from, old), named(id, name));
+                    let (from, to) = (volume_id(&rename.from, old), volume_id(id, name));
                     let Some(content) = host.get(&from, *instance) else { continue };
                     host.images.remove(&(from.clone(), *instance));
                     host.put(&to, order.volumes[name].instance, content);
@@ -273,7 +256,11 @@ impl World {
             }
             Step::Transfer(part) => {
                 for (name, content) in host.capture(id, order)? {
-                    self.hosts.get_mut(&part.peer.0)?.put(&named(id, &name), open.as_move()?.epoch, content);
+                    self.hosts.get_mut(&part.peer.0)?.put(
+                        &volume_id(id, &name),
+                        open.as_move()?.epoch,
+                        content,
+                    );
                 }
             }
             Step::Reserve => return host.imports.keys().all(|volume| volume.vm != *id).then_some(()),
@@ -301,7 +288,7 @@ impl World {
         let is_requested = open.is_trial || self.oracle.requested.remove(&open.started);
         self.oracle.require(is_requested, oracle::UNREQUESTED);
         for (name, content) in copies {
-            let volume = named(&open.vm, &name);
+            let volume = volume_id(&open.vm, &name);
             self.oracle.latest.insert(content.line, content.last_write);
             host.imports.remove(&volume);
             let Some(old) =
@@ -310,12 +297,10 @@ impl World {
                 continue;
             };
             match kept.filter(|kept| kept.volumes.contains(&name)) {
-                Some(kept) => drop(
-                    host.snapshots
-                        .entry(snapshot_dir(&open.vm, &kept.snapshot))
-                        .or_default()
-                        .insert(name, old),
-                ),
+                Some(kept) => {
+                    let directory = snapshot_dir(&open.vm, &kept.snapshot);
+                    host.snapshots.entry(directory).or_default().insert(name, old);
+                }
                 None => host.replaced.push(old),
             }
         }
@@ -345,21 +330,12 @@ impl World {
         };
         self.repository.push((backup, contents));
         let all: Vec<_> = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
-        let expired = crate::data::backups::removable(
-            &all,
-            &history.series,
-            crate::time::UnixMillis(u64::MAX),
-            |backup| backup.id != id,
-        );
+        let expired = removable(&all, &history.series, UnixMillis(u64::MAX), |backup| backup.id != id);
         for (backup, contents) in
             self.repository.extract_if(.., |(backup, _)| expired.contains(&&*backup)).collect::<Vec<_>>()
         {
-            let left: Vec<u64> = self
-                .repository
-                .iter()
-                .flat_map(|(_, contents)| contents.values())
-                .map(|content| content.line)
-                .collect();
+            let stored = self.repository.iter().flat_map(|(_, contents)| contents.values());
+            let left: Vec<u64> = stored.map(|content| content.line).collect();
             self.oracle.require(
                 !backup.is_pinned && contents.values().all(|content| left.contains(&content.line)),
                 oracle::LAST_BACKUP,

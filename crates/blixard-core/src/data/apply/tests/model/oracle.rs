@@ -7,7 +7,7 @@ use blixard_model::{Revision, VmId, VolumeId};
 use super::Contents;
 use crate::data::backups::ListedBackup;
 use crate::data::state::DataId;
-use crate::model::{ClusterState, EventKind, Feature, HealthHistory};
+use crate::model::{ClusterState, EventKind, Feature};
 use crate::time::UnixMillis;
 
 pub(super) const DAMAGED: &str = "a generation starts on the data that a failed one has changed";
@@ -46,8 +46,8 @@ pub(super) struct Oracle {
 }
 
 impl Oracle {
-    pub(super) fn require(&mut self, holds: bool, fault: &'static str) {
-        self.fault = self.fault.or((!holds).then_some(fault));
+    pub(super) fn require(&mut self, is_met: bool, fault: &'static str) {
+        self.fault = self.fault.or((!is_met).then_some(fault));
     }
 
     pub(super) fn new_content(&mut self) -> Content {
@@ -109,10 +109,7 @@ impl Oracle {
                 .any(|event| event.kind == EventKind::DeletionRequested { vm: id.clone() });
         let works = |other| {
             let vm = state.vms.get(other).filter(|vm| vm.desired_state_requests == 0 && vm.wanted());
-            vm.is_none_or(|vm| {
-                vm.rollback.is_none()
-                    && vm.target_generation().unwrap().health_history == HealthHistory::EverHealthy
-            })
+            vm.is_none_or(|vm| vm.rollback.is_none() && vm.target_generation().unwrap().was_healthy())
         };
         self.require(
             !is_pruned || state.rollouts.deployments[&number].steps.keys().all(works),

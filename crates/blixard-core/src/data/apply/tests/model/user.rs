@@ -6,8 +6,8 @@ use blixard_model::{Epoch, NodeId, VmId, VolumeId};
 use serde_json::json;
 
 use super::World;
-use super::host::{Host, named};
-use crate::data::state::{FoundVolume, Image, StoredBackup, declares};
+use super::host::Host;
+use crate::data::state::{FoundVolume, Image, StoredBackup, declares, volume_id};
 use crate::fixture::{self, vm};
 use crate::model::command::{
     Command, DataChoice, DataCommand, DataReport, Download, FenceCommand, MoveRequest, OperationRequest,
@@ -112,13 +112,13 @@ impl World {
     }
 
     fn edit(&mut self) {
-        let (before, says_so) = (self.flake, self.below(5) > 0 && self.is_current());
+        let (before, has_renamed_from) = (self.flake, self.below(5) > 0 && self.is_current());
         let (which, edit, is_broken) = (self.below(3) / 2, self.below(12), self.below(3) == 0);
         let app = &mut self.flake[which];
         (app.version, app.is_broken, app.is_removed) = (self.cluster.index, is_broken, false);
         match edit {
-            0..=1 => (app.names, app.renames[0]) = ([app.names[1], app.names[0]], says_so),
-            2 => (app.volumes, app.renames[1]) = ([app.volumes[1], app.volumes[0]], says_so),
+            0..=1 => (app.names, app.renames[0]) = ([app.names[1], app.names[0]], has_renamed_from),
+            2 => (app.volumes, app.renames[1]) = ([app.volumes[1], app.volumes[0]], has_renamed_from),
             3 => app.renames = [false; 2],
             4..=5 => app.has_log = !app.has_log,
             6 => app.is_removed = true,
@@ -135,7 +135,9 @@ impl World {
         let vms: Vec<_> =
             vms.iter().map(|(name, runner, keys)| (*name, runner.as_str(), keys.clone())).collect();
         let mut planned = self.cluster.plan_flake(&vms, prunes).ok();
-        if let Some((command, _)) = planned.as_mut().filter(|_| self.is_automatic) {
+        if let Some((command, _)) = &mut planned
+            && self.is_automatic
+        {
             for protection in command.rollout.protection.values_mut() {
                 protection.auto_rollback_data = std::mem::take(&mut protection.rollback_data);
             }
@@ -145,10 +147,8 @@ impl World {
             self.flake = self.previous;
             return;
         };
-        let apps: Vec<_> = self
-            .flake
-            .iter()
-            .filter(|app| !app.is_removed)
+        let present = self.flake.iter().filter(|app| !app.is_removed);
+        let apps: Vec<_> = present
             .map(|app| (app.names[0], app.volumes[0], app.renames, app.has_log, app.written().1))
             .collect();
         self.trace.push(format!("deploy {apps:?}, prune: {prunes}"));
@@ -167,7 +167,7 @@ impl World {
             )?;
             let volumes = contents
                 .into_keys()
-                .map(|name| (name.clone(), image(&self.flake, &named(id, &name), Epoch(0))))
+                .map(|name| (name.clone(), image(&self.flake, &volume_id(id, &name), Epoch(0))))
                 .collect();
             let backup = StoredBackup {
                 repository: "offsite".parse().unwrap(),
@@ -182,9 +182,9 @@ impl World {
         self.oracle.requested.insert(self.cluster.at);
         // The preview says that the unused volumes on other hosts are abandoned.
         let state = &self.cluster.state;
-        let spec = state.vms.get(id).and_then(|vm| state.target_spec(vm));
+        let spec = state.target_spec_of(id);
         let unused = state.volumes_of(id).filter(|(name, _)| spec.is_some_and(|spec| !declares(spec, name)));
-        self.oracle.announced.extend(unused.map(|(name, _)| named(id, name)));
+        self.oracle.announced.extend(unused.map(|(name, _)| volume_id(id, name)));
         // A long restore is likely to meet the cluster's nightly backup.
         (self.below(2) == 0).then(|| self.back_up_cluster())
     }
@@ -204,11 +204,11 @@ impl World {
 
     fn import(&mut self, id: &VmId) -> Option<()> {
         let state = &self.cluster.state;
-        let (name, record) = state
-            .volumes_of(id)
-            .find(|(_, record)| !record.image.starts_with('/'))
-            .filter(|_| !state.is_placed(id) && !state.data.operations.contains_key(id))?;
-        let (volume, node) = (named(id, name), record.node.0);
+        if state.is_placed(id) || state.data.operations.contains_key(id) {
+            return None;
+        }
+        let (name, record) = state.volumes_of(id).find(|(_, record)| !record.image.starts_with('/'))?;
+        let (volume, node) = (volume_id(id, name), record.node.0);
         self.hosts.get_mut(&node)?.imports.insert(volume.clone(), self.oracle.new_content());
         self.trace.push(format!("import {volume}"));
         self.is_current().then(|| self.report_data(node, DataReport::Imported(volume)))
@@ -238,27 +238,30 @@ impl World {
         };
         if self.ask(command) && kind > 0 {
             self.oracle.latest.retain(|line, _| !lines.contains(line));
-            self.oracle.released.extend(lines.into_iter().filter(|_| kind < 3));
+            if kind < 3 {
+                self.oracle.released.extend(lines);
+            }
             self.accept_empty(app);
         }
     }
 
     fn accept_empty(&mut self, app: App) {
         for volume in app.volumes.into_iter().chain(["log"]) {
-            self.oracle.announced.extend(app.names.map(|name| named(&vm(name), &volume.parse().unwrap())));
+            self.oracle
+                .announced
+                .extend(app.names.map(|name| volume_id(&vm(name), &volume.parse().unwrap())));
         }
     }
 
     fn choose(&mut self, id: &VmId) {
         let rival = self.cluster.state.rivals_of(id).next().map(|(_, image)| DataChoice::Node(image.node));
-        let choice = rival.filter(|_| self.below(4) > 0).unwrap_or(DataChoice::Current);
+        let choice = match rival {
+            Some(rival) if self.below(4) > 0 => rival,
+            _ => DataChoice::Current,
+        };
         if self.ask(Command::Data(DataCommand::Choose { vm: id.clone(), choice })) {
-            for ((_, _), content) in self
-                .hosts
-                .values_mut()
-                .flat_map(|host| &mut host.images)
-                .filter(|((volume, _), _)| volume.vm == *id)
-            {
+            let images = self.hosts.values_mut().flat_map(|host| &mut host.images);
+            for (_, content) in images.filter(|((volume, _), _)| volume.vm == *id) {
                 content.damaged_by = None;
                 self.oracle.latest.remove(&content.line);
             }
@@ -272,19 +275,11 @@ impl World {
     fn lose_disk(&mut self, node: u64) {
         if self.hosts.len() > 2 {
             // The target of an unfinished move has no usable copy.
-            for (id, moved) in self
-                .cluster
-                .state
-                .data
-                .operations
-                .iter()
-                .filter_map(|(id, open)| Some((id, open.as_move().filter(|_| !open.is_committed())?)))
-            {
-                let copies = self
-                    .hosts
-                    .values()
-                    .flat_map(|host| &host.images)
-                    .filter(|((volume, instance), _)| (&volume.vm, *instance) == (id, moved.epoch));
+            for (id, open) in &self.cluster.state.data.operations {
+                let Some(moved) = open.pending_move() else { continue };
+                let images = self.hosts.values().flat_map(|host| &host.images);
+                let copies =
+                    images.filter(|((volume, instance), _)| (&volume.vm, *instance) == (id, moved.epoch));
                 self.oracle.released.extend(copies.map(|(_, content)| content.line));
             }
             // Nor has that of a cancelled one.

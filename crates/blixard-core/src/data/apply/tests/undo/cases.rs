@@ -50,13 +50,8 @@ impl World {
     }
 
     pub(super) fn changes(&mut self, flake: &[Written<'_>]) -> Vec<String> {
-        self.plan(flake, true)
-            .unwrap()
-            .1
-            .into_iter()
-            .flat_map(|entry| entry.spec_changes)
-            .map(|change| change.key)
-            .collect()
+        let (_, previews) = self.plan(flake, true).unwrap();
+        previews.into_iter().flat_map(|entry| entry.spec_changes).map(|change| change.key).collect()
     }
 
     #[track_caller]
@@ -75,12 +70,8 @@ impl World {
 
     /// The VM that gets an anonymous request for a path of `a.test`.
     fn reached(&self, path: &str) -> Option<String> {
-        let route = oracle::admitting_route(
-            self.tracker.map(),
-            &"a.test".parse().unwrap(),
-            "192.0.2.1".parse().unwrap(),
-            path,
-        );
+        let client = "192.0.2.1".parse().unwrap();
+        let route = oracle::admitting_route(self.tracker.map(), &"a.test".parse().unwrap(), client, path);
         Some(route?.workload.name().to_string())
     }
 
@@ -315,12 +306,8 @@ fn deletion_warns_of_the_guarded_path_that_it_opens() {
     let admin = site(&format!(r#"{AUTH}, "paths": ["/admin"]"#), "");
     let world = World::with(&[sso(), ("web", "first", site("", "")), ("admin", "first", admin)]);
     let warnings = references::to_workload(world.state(), &vm("admin"));
-    assert!(
-        warnings
-            .first()
-            .unwrap()
-            .starts_with("default/web then serves a.test/admin without the guard `auth`")
-    );
+    let warning = warnings.first().unwrap();
+    assert!(warning.starts_with("default/web then serves a.test/admin without the guard `auth`"));
     assert!(references::to_workload(world.state(), &vm("web")).is_empty());
 }
 

@@ -76,27 +76,22 @@ fn route_of(map: &NetworkMap, domain: &Domain, path: &str) -> Option<MapRoute> {
         .cloned()
 }
 
+/// Each domain and path that is served, with its route.
+fn served(map: &NetworkMap) -> impl Iterator<Item = (&Domain, &'static str, MapRoute)> {
+    let all = map.sites.keys().flat_map(|domain| PATHS.map(|path| (domain, path)));
+    all.filter_map(move |(domain, path)| Some((domain, path, route_of(map, domain, path)?)))
+}
+
 /// Each URL that is served, and whether it is open to everyone.
 pub(super) fn urls(map: &NetworkMap) -> BTreeMap<String, bool> {
-    let all = map.sites.keys().flat_map(|domain| PATHS.map(|path| (domain, path)));
-    all.filter(|(domain, path)| route_of(map, domain, path).is_some())
-        .map(|(domain, path)| {
-            (
-                format!("{domain}{path}"),
-                admitting_route(map, domain, CLIENTS[0].parse().unwrap(), path).is_some(),
-            )
-        })
-        .collect()
+    let is_open = |domain, path| admitting_route(map, domain, CLIENTS[0].parse().unwrap(), path).is_some();
+    served(map).map(|(domain, path, _)| (format!("{domain}{path}"), is_open(domain, path))).collect()
 }
 
 /// The keys of [`urls`] that these workloads serve.
 pub(super) fn urls_of(map: &NetworkMap, workloads: &BTreeSet<VmId>) -> BTreeSet<String> {
-    let all = map.sites.keys().flat_map(|domain| PATHS.map(|path| (domain, path)));
-    all.filter(|(domain, path)| {
-        route_of(map, domain, path).is_some_and(|route| workloads.contains(&route.workload))
-    })
-    .map(|(domain, path)| format!("{domain}{path}"))
-    .collect()
+    let selected = served(map).filter(|(.., route)| workloads.contains(&route.workload));
+    selected.map(|(domain, path, _)| format!("{domain}{path}")).collect()
 }
 
 /// Each VM's definition in force, with its further guards and names.
@@ -164,12 +159,9 @@ impl Oracle {
     }
 
     fn check_backups(&mut self, state: &ClusterState) {
-        let results = state
-            .rollouts
-            .deployments
-            .values()
-            .filter(|record| record.kind == DeploymentKind::Deploy)
-            .filter_map(|record| record.end);
+        let records = state.rollouts.deployments.values();
+        let results =
+            records.filter(|record| record.kind == DeploymentKind::Deploy).filter_map(|record| record.end);
         let successes = results
             .filter(|end| matches!(end.result, DeploymentResult::Succeeded | DeploymentResult::Superseded))
             .count();
@@ -182,7 +174,7 @@ impl Oracle {
         for (id, _) in in_use {
             // The name of the host key follows the data through a rename.
             let data = state.key_name(id);
-            let now = state.data.protected.get(id).and_then(|protected| protected.settings.backup.clone());
+            let now = state.data.backup_setting(id).cloned();
             let is_safe = earlier.get(data).is_none_or(|before| {
                 now.as_ref()
                     .is_some_and(|now| now.keep.last == 0 || (1..=now.keep.last).contains(&before.keep.last))

@@ -262,12 +262,12 @@ impl User {
             was_at_rest
         };
         let state = self.world.state();
-        let is_well = deploy.vms.iter().all(|defined| {
+        let is_healthy = deploy.vms.iter().all(|defined| {
             state.vms.get(&defined.vm).is_some_and(|vm| {
                 state.runs_healthy(vm) && vm.target_generation().unwrap().closure == defined.closure
             })
         });
-        if has_succeeded && is_well && self.world.is_at_rest() {
+        if has_succeeded && is_healthy && self.world.is_at_rest() {
             if was_at_rest {
                 self.check_plan(&before, &deploy, &plan, is_recorded);
             }
@@ -306,14 +306,10 @@ impl User {
 
     fn check_renames(&mut self, before: &ClusterState, deploy: &Deploy) {
         let World { cluster: Cluster { state, .. }, oracle, tracker, .. } = &mut self.world;
-        for (new, old) in deploy
-            .rollout
-            .data
-            .renames
-            .iter()
-            .filter(|(new, old)| before.vms.contains_key(old) && !before.vms.contains_key(new))
-        {
-            oracle.require(state.vms[new].generations.len() > 1, NAME, || format!("{old} to {new}"));
+        for (new, old) in &deploy.rollout.data.renames {
+            if before.vms.contains_key(old) && !before.vms.contains_key(new) {
+                oracle.require(state.vms[new].generations.len() > 1, NAME, || format!("{old} to {new}"));
+            }
         }
         for (workload, settings) in &deploy.rollout.data.settings {
             let resolve = |name: &VmId| tracker.map().resolve(workload, &[name.name().as_str()]);

@@ -88,11 +88,8 @@ fn other_tenants_reference_follows_a_rename_and_never_blocks() {
     let mut keys = sso().2;
     keys["network"]["allowFrom"] = json!(["shop"]);
     let mut world = World::with(&[("sso", "first", keys.clone())]);
-    world.deploy_other_flake(&[(
-        "web",
-        "first",
-        site(&AUTH.replace("sso", "default/sso"), r#""tenant": "shop","#),
-    )]);
+    let web = site(&AUTH.replace("sso", "default/sso"), r#""tenant": "shop","#);
+    world.deploy_other_flake(&[("web", "first", web)]);
     let plain = keys.clone();
     keys["renamedFrom"] = json!("sso");
     assert!(!world.deploy(&[("login", "first", keys)]).contains("another tenant"));
@@ -103,10 +100,8 @@ fn other_tenants_reference_follows_a_rename_and_never_blocks() {
 
 #[test]
 fn leftover_renamed_from_does_not_start_a_vm() {
-    assert_eq!(
-        World::with(&[("shop", "first", json!({ "autostart": false, "renamedFrom": "web" }))]).boots,
-        0
-    );
+    let world = World::with(&[("shop", "first", json!({ "autostart": false, "renamedFrom": "web" }))]);
+    assert_eq!(world.boots, 0);
 }
 
 #[test]
@@ -135,17 +130,8 @@ fn plan_does_not_warn_about_the_rename_of_another_deployment() {
     assert_eq!(world.plan(&[sso()], false).unwrap().0.rollout.data.notes, []);
     world.control(Control::Abort).unwrap();
     world.finish();
-    assert!(
-        world
-            .plan(&guarded, false)
-            .unwrap()
-            .0
-            .rollout
-            .data
-            .notes
-            .iter()
-            .all(|note| !note.text.contains("guard"))
-    );
+    let (deploy, _) = world.plan(&guarded, false).unwrap();
+    assert!(deploy.rollout.data.notes.iter().all(|note| !note.text.contains("guard")));
 }
 
 #[test]
@@ -228,11 +214,8 @@ fn repeated_rollback_of_a_rename_restores_the_name() {
         world.finish();
         assert_eq!(world.running(), "shop:2", "{keys}");
         assert_eq!(world.roll_back(), "");
-        assert_eq!(
-            (world.running().as_str(), world.reached("/").unwrap().as_str()),
-            ("web:1", "web"),
-            "{keys}"
-        );
+        assert_eq!(world.running().as_str(), "web:1", "{keys}");
+        assert_eq!(world.reached("/").unwrap().as_str(), "web", "{keys}");
     }
 }
 
