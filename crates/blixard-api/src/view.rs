@@ -23,8 +23,8 @@ use crate::v1::{
 
 pub use blixard_model::text::count;
 pub use data::{
-    backups_left_behind, move_downtime, move_route, operation_note, operation_progress, operation_status,
-    restore_preview, restore_source, short_backup_id, snapshot_note, snapshot_size,
+    backup_reason, backups_left_behind, move_downtime, move_route, operation_note, operation_progress,
+    operation_status, restore_preview, restore_source, short_backup_id, snapshot_note, snapshot_size,
 };
 pub use label::{HOST_DOWN, Label, node_status, severity, volume_use};
 pub use rollback::{rollback_heading, rollback_preview};

@@ -14,6 +14,14 @@ pub fn backups_left_behind(BackupStatus { vm, only_on, .. }: &BackupStatus) -> O
         .then(|| format!("The backups of {vm} are only on {only_on}, so its next host cannot reach them."))
 }
 
+/// Why the last backup has failed, or else the last check of the backups.
+pub fn backup_reason(status: &BackupStatus) -> &str {
+    match &status.checks {
+        Some(checks) if status.reason.is_empty() => &checks.reason,
+        _ => &status.reason,
+    }
+}
+
 /// The prefix of a backup's ID that restic shows too.
 pub fn short_backup_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)

@@ -10,11 +10,10 @@ use blixard_api::v1::{
     self, BackupSource, BackupStatusRequest, CreateVolumeBackupRequest, RestoreBackupRequest,
     VerifyBackupRequest,
 };
-use blixard_api::view::{Label as _, one_line, utc};
+use blixard_api::view::{Label as _, backup_reason, one_line, utc};
 use blixard_model::{NodeName, RepositoryName, VmId};
 use clap::{Args, Subcommand};
-use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::error::{Failure, Result};
 use crate::operation::restore::{self, RestoreArgs};
@@ -313,59 +312,38 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
     }
 }
 
-/// The settings and the latest result of a VM's backups, or of the cluster's, in the JSON output.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Status {
-    vm: Option<String>,
-    repository: String,
-    cron: Option<String>,
-    time_zone: Option<String>,
-    /// `waiting`, `current`, `failed` or `overdue`.
-    health: &'static str,
-    last_at_ms: Option<u64>,
-    next_at_ms: Option<u64>,
-    verified_at_ms: Option<u64>,
-    checked_at_ms: Option<u64>,
-    reason: Option<String>,
-}
-
-impl Status {
-    fn of(mut status: v1::BackupStatus) -> Self {
-        let checks = status.checks.take().unwrap_or_default();
-        let health = status.health().label();
-        let v1::BackupStatus { vm, repository, cron, time_zone, last_at_ms, next_at_ms, reason, .. } = status;
-        Self {
-            vm: some(vm),
-            repository,
-            cron: some(cron),
-            time_zone: some(time_zone),
-            health,
-            last_at_ms,
-            next_at_ms,
-            verified_at_ms: checks.verified_at_ms,
-            checked_at_ms: checks.checked_at_ms,
-            reason: some(reason).or(some(checks.reason)),
-        }
-    }
+/// The settings and the latest result of a VM's backups, or of the cluster's.
+fn status_json(status: &v1::BackupStatus) -> Value {
+    let checks = status.checks.as_ref();
+    json!({
+        "vm": some(&status.vm),
+        "repository": status.repository,
+        "cron": some(&status.cron),
+        "timeZone": some(&status.time_zone),
+        "health": status.health().label(),
+        "lastAtMs": status.last_at_ms,
+        "nextAtMs": status.next_at_ms,
+        "verifiedAtMs": checks.and_then(|checks| checks.verified_at_ms),
+        "checkedAtMs": checks.and_then(|checks| checks.checked_at_ms),
+        "reason": some(backup_reason(status)),
+    })
 }
 
 async fn statuses(session: &mut Session<'_>) -> Result {
-    let mut client = session.volume_backups();
-    let response = client.status(call(BackupStatusRequest::default())).await?.into_inner();
-    let vms: Vec<_> = response.vms.into_iter().map(Status::of).collect();
-    let cluster = response.cluster.map(Status::of);
-    let rows: Vec<_> = cluster.iter().chain(&vms).collect();
-    let names = rows.iter().map(|status| status.vm.as_deref().unwrap_or(CLUSTER));
+    let response = session.volume_backups().status(call(BackupStatusRequest::default())).await?.into_inner();
+    let vms: Vec<_> = response.vms.iter().map(status_json).collect();
+    let json = json!({ "vms": vms, "cluster": response.cluster.as_ref().map(status_json) });
+    let rows: Vec<_> = response.cluster.into_iter().chain(response.vms).collect();
     let none = "no VM sets `blixard.vm.backup`";
-    session
-        .print_list(&json!({ "vms": vms, "cluster": cluster }), names, none, |out| write_statuses(out, &rows))
+    session.print_list(&json, rows.iter().map(subject), none, |out| write_statuses(out, &rows))
 }
 
-/// Stands for the cluster's own backup in a list of VMs.
-const CLUSTER: &str = "(cluster)";
+/// The cluster's own backup has no VM.
+fn subject(status: &v1::BackupStatus) -> &str {
+    if status.vm.is_empty() { "(cluster)" } else { &status.vm }
+}
 
-fn write_statuses(out: &mut Out<'_>, statuses: &[&Status]) -> io::Result<()> {
+fn write_statuses(out: &mut Out<'_>, statuses: &[v1::BackupStatus]) -> io::Result<()> {
     let mut table = Table::new([
         "VM",
         "REPOSITORY",
@@ -378,16 +356,17 @@ fn write_statuses(out: &mut Out<'_>, statuses: &[&Status]) -> io::Result<()> {
         "REASON",
     ]);
     for status in statuses {
+        let checks = status.checks.as_ref();
         table.row([
-            status.vm.as_deref().unwrap_or(CLUSTER).to_owned(),
+            subject(status).to_owned(),
             one_line(&status.repository),
-            or_nothing(status.cron.as_deref().map(one_line)),
-            status.health.to_owned(),
+            or_nothing(some(one_line(&status.cron))),
+            status.health().label().to_owned(),
             or_nothing(status.last_at_ms.map(|at| out.time(at))),
             or_nothing(status.next_at_ms.map(utc)),
-            or_nothing(status.verified_at_ms.map(|at| out.time(at))),
-            or_nothing(status.checked_at_ms.map(|at| out.time(at))),
-            one_line(status.reason.as_deref().unwrap_or_default()),
+            or_nothing(checks.and_then(|checks| checks.verified_at_ms).map(|at| out.time(at))),
+            or_nothing(checks.and_then(|checks| checks.checked_at_ms).map(|at| out.time(at))),
+            one_line(backup_reason(status)),
         ]);
     }
     if !out.wide {

@@ -36,8 +36,8 @@ fn build_json(build: &FailedBuild) -> Value {
         "number": build.number,
         "atMs": build.at_ms,
         "source": build.source,
-        "commit": some(build.commit.clone()),
-        "by": some(build.by.clone()),
+        "commit": some(&build.commit),
+        "by": some(&build.by),
         "builder": build.builder,
         "reason": build.reason,
     })

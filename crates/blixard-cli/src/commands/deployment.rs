@@ -158,7 +158,7 @@ fn record_json(record: &DeploymentRecord) -> Value {
             "generationBefore": step.generation_before,
             "generation": step.generation,
             "status": step.status().label(),
-            "reason": some(step.reason.clone()),
+            "reason": some(&step.reason),
         })
     };
     let mut value = summary_json(record);

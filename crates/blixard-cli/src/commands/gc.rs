@@ -173,15 +173,15 @@ fn note(store: &Store) -> String {
 /// The error for Nix stores whose garbage collection failed or was incomplete.
 fn failure(collected: &Collected) -> Option<Failure> {
     let flag = if collected.only_blixard { " --only-blixard" } else { "" };
-    let failed: Vec<_> = collected.stores.iter().filter(|store| store.failed.is_some()).collect();
-    if let [first, others @ ..] = failed.as_slice() {
-        let names = others.iter().fold(first.node.clone(), |names, store| names + ", " + &store.node);
+    let failed = collected.stores.iter().filter(|store| store.failed.is_some());
+    let names: Vec<&str> = failed.map(|store| store.node.as_str()).collect();
+    if !names.is_empty() {
         let done = if collected.dry_run {
             "cannot preview garbage collection on"
         } else {
             "garbage collection failed on"
         };
-        let error = format!("{done} {names}");
+        let error = format!("{done} {}", names.join(", "));
         let hint = format!("retry one node with `blixard gc{flag} --node NAME`");
         return Some(Failure::new(ErrorKind::Unreachable, error).hint(hint));
     }

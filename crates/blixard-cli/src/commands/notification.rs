@@ -45,8 +45,8 @@ fn receiver_json(receiver: &NotificationReceiver) -> Value {
         "format": receiver.format,
         "heartbeat": receiver.has_heartbeat,
         "openProblems": receiver.open_problems,
-        "error": some(receiver.error.clone()),
-        "heartbeatError": some(receiver.heartbeat_error.clone()),
+        "error": some(&receiver.error),
+        "heartbeatError": some(&receiver.heartbeat_error),
     })
 }
 

@@ -90,7 +90,7 @@ fn write_table(out: &mut Out<'_>, operations: &[v1::Operation]) -> io::Result<()
             operation.vm.clone(),
             operation.kind().label().to_owned(),
             operation_status(operation).to_owned(),
-            or_nothing(some(operation.node.clone())),
+            or_nothing(some(&operation.node)),
             out.time(operation.started_at_ms),
             age(until.saturating_sub(operation.started_at_ms)),
             or_nothing(some(one_line(&operation.by))),

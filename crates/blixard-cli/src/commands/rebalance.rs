@@ -9,8 +9,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::error::{Failure, Result};
+use crate::output::Out;
 use crate::output::table::Table;
-use crate::output::{Format, Out, json};
 use crate::session::{Session, millis, request_id, waiting_call};
 
 /// How long `blixard rebalance` waits for the VMs to move.
@@ -50,17 +50,11 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RebalanceArgs) -> Resu
     session.survive_restarts();
     let response = session.placement().rebalance(waiting_call(request, wait)).await?.into_inner();
     let result = Rebalance::from(response);
-    match session.format {
-        Format::Json => json::write(session.out, &result)?,
-        Format::Table if args.stop => {
-            writeln!(session.out, "rebalance cancelled; moves in progress will finish")?;
-        }
-        Format::Table => write_text(session.out, &result, args.dry_run)?,
-    }
-    if !waits || result.is_done() {
+    session.print(&result, |out| write_text(out, &result, args))?;
+    if !waits || result.unfinished == 0 {
         return Ok(());
     }
-    let error = result.still_under_way();
+    let error = format!("{} of {} did not finish", result.unfinished, count(result.moves.len(), "move"));
     Err(Failure::unfinished(error)
         .hint("the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`"))
 }
@@ -115,24 +109,17 @@ impl From<v1::RebalanceResponse> for Rebalance {
     }
 }
 
-impl Rebalance {
-    fn is_done(&self) -> bool {
-        self.unfinished == 0
+fn write_text(out: &mut Out<'_>, result: &Rebalance, args: &RebalanceArgs) -> io::Result<()> {
+    if args.stop {
+        return writeln!(out, "rebalance cancelled; moves in progress will finish");
     }
-
-    fn still_under_way(&self) -> String {
-        format!("{} of {} did not finish", self.unfinished, count(self.moves.len(), "move"))
-    }
-}
-
-fn write_text(out: &mut Out<'_>, result: &Rebalance, dry_run: bool) -> io::Result<()> {
     if result.moves.is_empty() && result.under_way > 0 {
         return writeln!(out, "nothing else to move; earlier moves in progress: {}", result.under_way);
     }
     if result.moves.is_empty() {
         return writeln!(out, "the cluster is balanced; nothing to move");
     }
-    let mut moves = Table::new(["VM", "FROM", if dry_run { "WOULD MOVE TO" } else { "TO" }, "REASON"]);
+    let mut moves = Table::new(["VM", "FROM", if args.dry_run { "WOULD MOVE TO" } else { "TO" }, "REASON"]);
     for step in &result.moves {
         moves.row([step.vm.clone(), step.from.clone(), step.to.clone(), one_line(&step.reason)]);
     }

@@ -12,8 +12,7 @@ use blixard_api::v1::{
 use blixard_api::view::{Label as _, snapshot_note, snapshot_size};
 use blixard_model::{SnapshotName, VmId};
 use clap::{Args, Subcommand};
-use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::args::StaleArg;
 use crate::error::{Failure, Result};
@@ -138,11 +137,9 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
             let request =
                 ListSnapshotsRequest { vm: vm.map_or_default(|vm| vm.to_string()), stale: stale.stale };
             let snapshots = client.list(call(request)).await?.into_inner().snapshots;
-            let all: Vec<_> = snapshots.iter().cloned().map(Snapshot::of).collect();
+            let json = json!({ "snapshots": snapshots.iter().map(snapshot_json).collect::<Vec<_>>() });
             let names = snapshots.iter().map(|snapshot| &snapshot.name);
-            session.print_list(&json!({ "snapshots": all }), names, "no snapshots", |out| {
-                write_table(out, &snapshots)
-            })
+            session.print_list(&json, names, "no snapshots", |out| write_table(out, &snapshots))
         }
         SnapshotCommand::Files { snapshot, path } => files::list(session, snapshot.files(path)).await,
         SnapshotCommand::Cp { snapshot, path, target, replace } => {
@@ -200,62 +197,23 @@ async fn delete(
     )
 }
 
-/// A snapshot in the JSON output.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Snapshot {
-    vm: String,
-    name: String,
-    node: String,
-    taken_at_ms: u64,
-    generation: Option<u64>,
-    volumes: Vec<String>,
-    /// Counts 1 MiB for each of `shares`, whose size is unknown.
-    size_mib: u64,
-    shares: Vec<String>,
-    /// `request`, `restore`, `update` or `revert`.
-    reason: &'static str,
-    by: Option<String>,
-    deleting: bool,
-    /// The identities of its data.
-    data: Vec<String>,
-    cluster: Option<String>,
-}
-
-impl Snapshot {
-    fn of(snapshot: v1::Snapshot) -> Self {
-        let data = identities(&snapshot);
-        let cluster = some(snapshot.cluster.clone());
-        let reason = snapshot.reason().label();
-        let v1::Snapshot {
-            vm,
-            name,
-            node,
-            taken_at_ms,
-            generation,
-            volumes,
-            size_mib,
-            shares,
-            by,
-            deleting,
-            ..
-        } = snapshot;
-        Self {
-            vm,
-            name,
-            node,
-            taken_at_ms,
-            generation,
-            volumes,
-            size_mib,
-            shares,
-            reason,
-            by: some(by),
-            deleting,
-            data,
-            cluster,
-        }
-    }
+fn snapshot_json(snapshot: &v1::Snapshot) -> Value {
+    json!({
+        "vm": snapshot.vm,
+        "name": snapshot.name,
+        "node": snapshot.node,
+        "takenAtMs": snapshot.taken_at_ms,
+        "generation": snapshot.generation,
+        "volumes": snapshot.volumes,
+        // Counts 1 MiB for each of `shares`, whose size is unknown.
+        "sizeMib": snapshot.size_mib,
+        "shares": snapshot.shares,
+        "reason": snapshot.reason().label(),
+        "by": some(&snapshot.by),
+        "deleting": snapshot.deleting,
+        "data": identities(snapshot),
+        "cluster": some(&snapshot.cluster),
+    })
 }
 
 /// The distinct identities of a snapshot's data.

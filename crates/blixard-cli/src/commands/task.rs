@@ -293,15 +293,15 @@ fn run_json(run: &TaskRun) -> Value {
         "run": run.number,
         "status": run.status().label(),
         "trigger": run.trigger().label(),
-        "by": some(run.by.clone()),
+        "by": some(&run.by),
         "generation": run.generation,
         "attempts": run.attempts,
-        "node": some(run.node.clone()),
+        "node": some(&run.node),
         "dueMs": run.due_ms,
         "startedAtMs": run.started_at_ms,
         "endedAtMs": run.ended_at_ms,
         "exitStatus": run.exit_status,
-        "reason": some(run.reason.clone()),
+        "reason": some(&run.reason),
         "arguments": run.arguments,
     })
 }

@@ -2,11 +2,10 @@
 
 use std::io;
 
-use blixard_api::v1::{self, ListTenantsRequest};
+use blixard_api::v1::{ListTenantsRequest, QuotaUse, TenantUse};
 use blixard_api::view::{cell, size_of_mib};
 use clap::Subcommand;
-use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::error::Result;
 use crate::output::Out;
@@ -23,64 +22,37 @@ pub(crate) enum TenantCommand {
 }
 
 pub(super) async fn list(session: &mut Session<'_>) -> Result {
-    let listed = session.access().list_tenants(call(ListTenantsRequest::default())).await?.into_inner();
-    let tenants: Vec<Tenant> = listed.tenants.into_iter().map(Tenant::from).collect();
-    let names = tenants.iter().map(|tenant| &tenant.name);
-    session.print_list(
-        &json!({ "tenants": tenants }),
-        names,
-        "no tenants; declare them in `blixard.cluster.tenants`",
-        |out| write_table(out, &tenants),
-    )
+    let tenants =
+        session.access().list_tenants(call(ListTenantsRequest::default())).await?.into_inner().tenants;
+    let json = json!({ "tenants": tenants.iter().map(tenant_json).collect::<Vec<_>>() });
+    let none = "no tenants; declare them in `blixard.cluster.tenants`";
+    session
+        .print_list(&json, tenants.iter().map(|tenant| &tenant.name), none, |out| write_table(out, &tenants))
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Tenant {
-    name: String,
-    vms: Use,
-    vcpus: Use,
-    memory_mib: Use,
-    disk_mib: Use,
+/// A quota is null if there is no limit.
+fn tenant_json(tenant: &TenantUse) -> Value {
+    let [vms, vcpus, memory_mib, disk_mib] = [tenant.vms, tenant.vcpus, tenant.memory_mib, tenant.disk_mib]
+        .map(Option::unwrap_or_default)
+        .map(|QuotaUse { used, quota }| json!({ "used": used, "quota": quota }));
+    json!({ "name": tenant.name, "vms": vms, "vcpus": vcpus, "memoryMib": memory_mib, "diskMib": disk_mib })
 }
 
-#[derive(Serialize)]
-struct Use {
-    used: u64,
-    /// Null if there is no limit.
-    quota: Option<u64>,
+fn use_text(reported: Option<QuotaUse>, format: fn(u64) -> String) -> String {
+    let QuotaUse { used, quota } = reported.unwrap_or_default();
+    format(used) + &quota.map_or_default(|quota| format!(" of {}", format(quota)))
 }
 
-impl Use {
-    fn new(reported: Option<v1::QuotaUse>) -> Self {
-        let v1::QuotaUse { used, quota } = reported.unwrap_or_default();
-        Self { used, quota }
-    }
-
-    fn text(&self, format: fn(u64) -> String) -> String {
-        let quota = self.quota.map_or_default(|quota| format!(" of {}", format(quota)));
-        format(self.used) + &quota
-    }
-}
-
-impl From<v1::TenantUse> for Tenant {
-    fn from(tenant: v1::TenantUse) -> Self {
-        let [vms, vcpus, memory_mib, disk_mib] =
-            [tenant.vms, tenant.vcpus, tenant.memory_mib, tenant.disk_mib].map(Use::new);
-        Self { name: tenant.name, vms, vcpus, memory_mib, disk_mib }
-    }
-}
-
-fn write_table(out: &mut Out<'_>, tenants: &[Tenant]) -> io::Result<()> {
+fn write_table(out: &mut Out<'_>, tenants: &[TenantUse]) -> io::Result<()> {
     let number = |number: u64| number.to_string();
     let mut table = Table::new(["TENANT", "VMS", "VCPUS", "MEMORY", "DISK"]);
     for tenant in tenants {
         table.row([
             cell(&tenant.name),
-            tenant.vms.text(number),
-            tenant.vcpus.text(number),
-            tenant.memory_mib.text(size_of_mib),
-            tenant.disk_mib.text(size_of_mib),
+            use_text(tenant.vms, number),
+            use_text(tenant.vcpus, number),
+            use_text(tenant.memory_mib, size_of_mib),
+            use_text(tenant.disk_mib, size_of_mib),
         ]);
     }
     table.write(out)

@@ -108,12 +108,8 @@ async fn list(session: &mut Session<'_>) -> Result {
     let now_ms = (session.out.now_ms)();
     let tokens: Vec<_> = listed.tokens.into_iter().map(|token| ApiToken::new(token, now_ms)).collect();
     let names = tokens.iter().map(|token| &token.id);
-    session.print_list(
-        &json!({ "tokens": tokens }),
-        names,
-        "no API tokens; create one with `blixard token create USER`",
-        |out| api_token::write_table(out, &tokens),
-    )
+    let none = "no API tokens; create one with `blixard token create USER`";
+    session.print_list(&json!({ "tokens": tokens }), names, none, |out| api_token::write_table(out, &tokens))
 }
 
 fn checked_id(id: &str) -> Result<String> {

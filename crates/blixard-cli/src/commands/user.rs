@@ -43,12 +43,9 @@ pub(super) async fn run(session: &mut Session<'_>, UserCommand::List(stale): Use
         User { name, admin, roles, logins, tokens }
     };
     let users: Vec<User> = listed.users.into_iter().map(user).collect();
-    session.print_list(
-        &json!({ "users": users }),
-        users.iter().map(|user| &user.name),
-        "no users; an admin declares them in `blixard.cluster.users`",
-        |out| write_table(out, &users),
-    )
+    let names = users.iter().map(|user| &user.name);
+    let none = "no users; an admin declares them in `blixard.cluster.users`";
+    session.print_list(&json!({ "users": users }), names, none, |out| write_table(out, &users))
 }
 
 /// Has a row for each token, and one for a user without any.

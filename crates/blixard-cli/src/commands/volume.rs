@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 use std::str::FromStr;
 use std::time::Duration;
 
-use blixard_api::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest, ForgetVolumesResponse};
+use blixard_api::v1::{self, DeleteVolumeRequest, ForgetVolumesRequest};
 use blixard_api::view::{duration, mebibytes, one_line};
 use blixard_model::{Backing, NameError, TenantName, VmId, VolumeId, VolumeName};
 use clap::{Args, Subcommand};
@@ -156,14 +156,6 @@ pub(super) async fn run(session: &mut Session<'_>, command: VolumeCommand) -> Re
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("volume {volume} has not been removed yet by {node}{}", if *.lost { ", which is lost" } else { "" })]
-struct NotRemovedYet {
-    volume: String,
-    node: String,
-    lost: bool,
-}
-
 async fn list(session: &mut Session<'_>, tenant: Option<TenantName>, stale: bool) -> Result {
     let mut volumes = read_all(session, tenant.as_ref(), stale).await?;
     if !session.quiet || session.format == Format::Json {
@@ -213,7 +205,8 @@ async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result {
     } else {
         "the deletion continues in the background; check it with `blixard volume list`".to_owned()
     };
-    Err(Failure::unfinished(NotRemovedYet { volume, node, lost }).hint(hint))
+    let state = if lost { ", which is lost" } else { "" };
+    Err(Failure::unfinished(format!("volume {volume} has not been removed yet by {node}{state}")).hint(hint))
 }
 
 async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result {
@@ -228,7 +221,14 @@ async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result {
     for warning in &response.warnings {
         session.reporter.warning(format_args!("{}", one_line(warning)));
     }
-    let forgotten = Forgotten::of(response, dry_run);
+    let convert = |v1::ForgottenVolume { volume, node, size_mib, life: instance, image }| ForgottenVolume {
+        volume,
+        node,
+        size_mib,
+        instance,
+        image,
+    };
+    let forgotten = Forgotten { forgotten: response.volumes.into_iter().map(convert).collect(), dry_run };
     session.print(&forgotten, |out| write_forgotten(out, &forgotten))?;
     if dry_run && !args.dry_run { Err(unconfirmed()) } else { Ok(()) }
 }
@@ -264,19 +264,6 @@ struct ForgottenVolume {
     instance: u64,
     #[serde(skip)]
     image: String,
-}
-
-impl Forgotten {
-    fn of(response: ForgetVolumesResponse, dry_run: bool) -> Self {
-        let convert = |v1::ForgottenVolume { volume, node, size_mib, life, image }| ForgottenVolume {
-            volume,
-            node,
-            size_mib,
-            instance: life,
-            image,
-        };
-        Self { forgotten: response.volumes.into_iter().map(convert).collect(), dry_run }
-    }
 }
 
 fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {

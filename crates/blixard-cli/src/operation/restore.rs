@@ -1,6 +1,6 @@
 //! What the commands that restore data share: the preview of what is lost, and the wait for the VM.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::v1::{self, VmStatus};
@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use super::{OperationWait, check, follow, summary};
 use crate::error::{ErrorKind, Failure, Result};
-use crate::output::Out;
 use crate::output::json::some;
 use crate::resources::operation::Operation;
 use crate::resources::{spec, vm};
@@ -74,31 +73,18 @@ pub(crate) async fn conclude(
     }
     let checked = check(&operation);
     let backup = operation.backup.clone();
-    let v1::Restore {
-        taken_at_ms,
-        age_ms,
-        replaced_volumes,
-        abandoned_on,
-        restarts,
-        generation,
-        deployed,
-        ..
-    } = restore;
-    let (operation, abandoned_on, dry_run) = (operation.into(), some(abandoned_on), args.is_preview());
     let json = Restored {
-        operation,
-        taken_at_ms,
-        age_ms,
-        replaced_volumes,
-        abandoned_on,
-        restarts,
-        generation,
-        dry_run,
+        operation: operation.into(),
+        taken_at_ms: restore.taken_at_ms,
+        age_ms: restore.age_ms,
+        replaced_volumes: restore.replaced_volumes,
+        abandoned_on: some(restore.abandoned_on),
+        restarts: restore.restarts,
+        generation: restore.generation,
+        dry_run: args.is_preview(),
     };
-    let write =
-        |out: &mut Out<'_>| -> io::Result<()> { lines.iter().try_for_each(|line| writeln!(out, "{line}")) };
-    checked.and(session.print(&json, write))?;
-    if dry_run && !args.dry_run {
+    checked.and(session.print(&json, |out| lines.iter().try_for_each(|line| writeln!(out, "{line}"))))?;
+    if args.is_preview() && !args.dry_run {
         // A newer backup may be made until then.
         return Err(if backup.is_empty() {
             unconfirmed()
@@ -106,7 +92,7 @@ pub(crate) async fn conclude(
             unconfirmed_with(&format!("the ID {backup:.8}"))
         });
     }
-    if waits && deployed {
+    if waits && restore.deployed {
         await_start(session, vm, args.wait.timeout.map(|_| deadline)).await?;
     }
     Ok(())

@@ -21,6 +21,6 @@ pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result 
 }
 
 /// Converts an empty string, which is how protobuf encodes an absent value, to `None`.
-pub(crate) fn some(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
+pub(crate) fn some<T: AsRef<str>>(text: T) -> Option<T> {
+    (!text.as_ref().is_empty()).then_some(text)
 }

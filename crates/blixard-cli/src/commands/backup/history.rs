@@ -15,7 +15,7 @@ use crate::session::{Session, waiting_call};
 fn json_of(backup: &VolumeBackup) -> Value {
     json!({
         "id": backup.id, "takenAtMs": backup.taken_at_ms, "addedBytes": backup.added_bytes, "vm": backup.vm,
-        "data": backup.data, "cluster": some(backup.cluster.clone()), "ofThisCluster": backup.of_this_cluster,
+        "data": backup.data, "cluster": some(&backup.cluster), "ofThisCluster": backup.of_this_cluster,
         "pinned": backup.pinned, "verifiedAtMs": backup.verified_at_ms,
     })
 }

@@ -147,7 +147,7 @@ fn write_text(out: &mut Out<'_>, cluster: &Cluster) -> io::Result<()> {
         table.row([
             member.node.clone(),
             member.role.to_owned(),
-            or_nothing(some(member.address.clone())),
+            or_nothing(some(&member.address)),
             or_nothing(member.applied_index),
             or_nothing(member.lag),
             or_nothing(member.snapshot_index),

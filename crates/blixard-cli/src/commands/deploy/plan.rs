@@ -62,29 +62,17 @@ pub(crate) struct PlanArgs {
 
 impl From<PlanArgs> for DeployArgs {
     fn from(args: PlanArgs) -> Self {
-        let PlanArgs {
-            flakes,
-            take_over,
-            allow_older,
-            start_empty,
-            prune,
-            restart,
-            print_build_logs,
-            override_input,
-            show_trace,
-            cache,
-        } = args;
         Self {
-            flakes,
-            take_over,
-            allow_older,
-            start_empty,
-            prune,
-            restart,
-            print_build_logs,
-            override_input,
-            show_trace,
-            cache,
+            flakes: args.flakes,
+            take_over: args.take_over,
+            allow_older: args.allow_older,
+            start_empty: args.start_empty,
+            prune: args.prune,
+            restart: args.restart,
+            print_build_logs: args.print_build_logs,
+            override_input: args.override_input,
+            show_trace: args.show_trace,
+            cache: args.cache,
             plan_only: true,
             ..Self::default()
         }

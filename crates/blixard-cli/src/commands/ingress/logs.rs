@@ -41,7 +41,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
         for warning in found.warnings.iter().filter(|warning| !known.contains(*warning)) {
             session.reporter.line(format!("warning: {}", one_line(warning)));
         }
-        found.requests.into_iter().try_for_each(|request| write(session, request))?;
+        found.requests.iter().try_for_each(|request| write(session, request))?;
         session.out.flush()?;
         if !args.follow {
             return Ok(());
@@ -51,29 +51,19 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
     }
 }
 
-fn write(session: &mut Session<'_>, request: IngressRequest) -> Result {
-    let IngressRequest {
-        at_ms,
-        node,
-        client,
-        method,
-        host,
-        path,
-        status,
-        bytes,
-        duration_ms,
-        replica,
-        cause,
-    } = request;
-    let (replica, cause) = (some(replica), some(cause));
+fn write(session: &mut Session<'_>, request: &IngressRequest) -> Result {
+    let IngressRequest { at_ms, client, method, host, path, status, duration_ms, .. } = request;
+    let replica = some(&request.replica);
+    let cause = some(&request.cause);
     if session.format == Format::Json {
         let line = serde_json::json!({
-            "atMs": at_ms, "node": node, "client": client, "method": method, "host": host, "path": path, "status": status,
-            "bytes": bytes, "durationMs": duration_ms, "replica": replica, "cause": cause,
+            "atMs": at_ms, "node": request.node, "client": client, "method": method, "host": host, "path": path,
+            "status": status, "bytes": request.bytes, "durationMs": duration_ms, "replica": replica, "cause": cause,
         });
         return write_line(session.out, &line);
     }
-    let (replica, cause) = (or_nothing(replica), cause.map_or_default(|cause| format!(" ({cause})")));
-    let line = format!("{client} {method} {host}{path} {status} {duration_ms}ms {replica}{cause}");
-    Ok(writeln!(session.out, "{} {}", utc(at_ms), one_line(&line))?)
+    let cause = cause.map_or_default(|cause| format!(" ({cause})"));
+    let line =
+        format!("{client} {method} {host}{path} {status} {duration_ms}ms {}{cause}", or_nothing(replica));
+    Ok(writeln!(session.out, "{} {}", utc(*at_ms), one_line(&line))?)
 }

@@ -10,14 +10,14 @@ use blixard_api::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionReques
 use blixard_api::view::{cell, count, drain_target, duration};
 use blixard_model::alike;
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::{NodeArg, cordon};
 use crate::args::time::parse_duration;
 use crate::error::{Failure, Result};
+use crate::output::Format;
 use crate::output::repeats::{Repeats, VmLine, condense_equal, write_indented};
-use crate::output::{Format, json};
 use crate::resources::vm::{self, Vm};
 use crate::resources::{node, spec};
 use crate::session::{Session, call, millis};
@@ -268,7 +268,7 @@ impl DrainProgress<'_> {
         for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
             // A VM that runs to completion (a task) leaves the draining node when it finishes.
             let is_leaving = matches!(vm.status, "stopping" | "deleting") || spec::is_task(&vm.spec);
-            if is_leaving || plan(session, vm, self.node).await?.to.is_some() {
+            if is_leaving || destination(session, vm, self.node).await?.is_ok() {
                 return Ok(false);
             }
             is_any_left = true;
@@ -277,20 +277,15 @@ impl DrainProgress<'_> {
     }
 }
 
-/// Asks the scheduler for the best host for the VM other than the draining `node`.
-async fn plan(session: &Session<'_>, vm: &Vm, node: &str) -> Result<PlannedMove> {
-    let stays = |reason| PlannedMove { vm: vm.vm.clone(), to: None, reason: Some(reason) };
+/// Asks the scheduler for the best host for the VM other than the draining `node`, or else for the reason that it stays.
+async fn destination(session: &Session<'_>, vm: &Vm, node: &str) -> Result<Result<String, String>> {
     if spec::is_task(&vm.spec) {
-        return Ok(stays("a task runs until it finishes or the deadline expires".to_owned()));
+        return Ok(Err("a task runs until it finishes or the deadline expires".to_owned()));
     }
     let request = ExplainVmRequest { vm: vm.vm.clone(), stale: false };
     let verdicts = session.vms().explain(call(request)).await?.into_inner().verdicts;
     let shows_all = session.out.wide || session.format == Format::Json;
-    Ok(drain_target(verdicts, node, shows_all).map_or_else(stays, |to| PlannedMove {
-        vm: vm.vm.clone(),
-        to: Some(to),
-        reason: None,
-    }))
+    Ok(drain_target(verdicts, node, shows_all))
 }
 
 /// Runs `node drain --dry-run`, which shows where each VM of the node would move.
@@ -298,36 +293,24 @@ pub(super) async fn preview(session: &mut Session<'_>, name: &str) -> Result {
     let name = node::find(session, name, false).await?.node;
     let mut moves = Vec::new();
     for vm in vm::read_all(session, None, false).await?.vms.iter().filter(|vm| vm.occupies(&name)) {
-        moves.push(plan(session, vm, &name).await?);
+        moves.push((vm.vm.clone(), destination(session, vm, &name).await?));
     }
-    if moves.iter().filter(|planned| planned.to.is_some()).count() > 1 {
+    if moves.iter().filter(|(_, to)| to.is_ok()).count() > 1 {
         session
             .reporter
             .line("note: each VM is planned on its own, so they may not all fit on the same host");
     }
-    if session.format == Format::Json {
-        return json::write(
-            session.out,
-            &serde_json::json!({ "node": name, "dryRun": true, "moves": moves }),
-        );
-    }
-    writeln!(session.out, "{name}: would be drained, {}", count(moves.len(), "VM"))?;
-    let lines = moves.iter().map(|PlannedMove { vm, to, reason }| {
+    let entries =
+        moves.iter().map(|(vm, to)| json!({ "vm": vm, "to": to.as_ref().ok(), "reason": to.as_ref().err() }));
+    let lines = moves.iter().map(|(vm, to)| {
         let text = match to {
-            Some(to) => format!("{vm} would move to {to}"),
-            None => format!("{vm} would stay: {}", cell(reason.as_deref().unwrap_or_default())),
+            Ok(to) => format!("{vm} would move to {to}"),
+            Err(reason) => format!("{vm} would stay: {}", cell(reason)),
         };
         VmLine { vm, node: "", text }
     });
-    Ok(write_indented(session.out, lines.collect())?)
-}
-
-/// One VM and its destination in the output of `node drain --dry-run`.
-#[derive(Debug, Serialize)]
-struct PlannedMove {
-    vm: String,
-    /// The host that the scheduler would move the VM to now; null if the VM cannot move.
-    to: Option<String>,
-    /// Why the VM cannot move off the draining node.
-    reason: Option<String>,
+    session.print(&json!({ "node": name, "dryRun": true, "moves": entries.collect::<Vec<_>>() }), |out| {
+        writeln!(out, "{name}: would be drained, {}", count(moves.len(), "VM"))?;
+        write_indented(out, lines.collect())
+    })
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use blixard_api::v1::{Admission, MoveVolumesRequest, MoveVolumesResponse, Operation, RemainingVm};
-use blixard_api::view::{count, move_downtime, move_route, one_line};
+use blixard_api::view::{Label as _, count, move_downtime, move_route, one_line};
 use serde_json::json;
 
 use super::{BLOCKED_POLLS, DrainArgs, await_copies};
@@ -109,11 +109,8 @@ impl VolumeDrainProgress {
         }
         for RemainingVm { vm, reason, .. } in found.vms.iter().filter(|vm| vm.blocked) {
             if self.reasons.insert(vm.clone(), reason.clone()).as_ref() != Some(reason) {
-                lines.push(VmLine {
-                    vm,
-                    node: "",
-                    text: format!("{vm} stays for now: {}", one_line(reason)),
-                });
+                let text = format!("{vm} stays for now: {}", one_line(reason));
+                lines.push(VmLine { vm, node: "", text });
             }
         }
         let mut texts: Vec<_> =
@@ -132,12 +129,9 @@ impl VolumeDrainProgress {
 
 fn print(session: &mut Session<'_>, node: &str, found: &MoveVolumesResponse, is_dry_run: bool) -> Result {
     let entry = |vm: &RemainingVm| {
-        let (to, method) = vm
-            .operation
-            .as_ref()
-            .map(|open| (open.to_node.clone(), blixard_api::view::Label::label(open.method())))
-            .unzip();
-        json!({ "vm": vm.vm, "to": to.and_then(some), "method": method, "reason": some(vm.reason.clone()) })
+        let to = vm.operation.as_ref().and_then(|open| some(&open.to_node));
+        let method = vm.operation.as_ref().map(|open| open.method().label());
+        json!({ "vm": vm.vm, "to": to, "method": method, "reason": some(&vm.reason) })
     };
     let moves: Vec<_> = found.vms.iter().map(entry).collect();
     let (state, moves_verb, stays) = if is_dry_run {
