@@ -15,7 +15,7 @@ use crate::connect::Channel;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::resources::operation::{Operation, OperationProgress, outcome};
 use crate::rollout::wait::Deadline;
-use crate::session::{Session, millis, waiting_call};
+use crate::session::{Session, millis, retry, waiting_call};
 
 /// How long the daemon holds each request for the progress.
 const ROUND: Duration = Duration::from_millis(500);
@@ -33,15 +33,8 @@ pub(crate) struct OperationWait {
 }
 
 pub(crate) async fn next(channel: &Channel, id: u64, retry_delay: Duration) -> Result<v1::Operation> {
-    let mut retries = 0;
-    loop {
-        let request = waiting_call(GetOperationRequest { id, wait_ms: millis(ROUND) }, ROUND);
-        match channel.operations().get(request).await.map_err(Failure::from) {
-            Err(failure) if failure.is_temporary() && retries < RETRIES => retries += 1,
-            result => return Ok(result?.into_inner()),
-        }
-        tokio::time::sleep(retry_delay).await;
-    }
+    let request = GetOperationRequest { id, wait_ms: millis(ROUND) };
+    retry(RETRIES, retry_delay, async || channel.operations().get(waiting_call(request, ROUND)).await).await
 }
 
 /// Shows an operation's progress until it has ended, whatever its result.
@@ -83,14 +76,12 @@ pub(crate) fn check(operation: &v1::Operation) -> Result {
 /// Waits for an operation unless `--no-wait` was given, and prints it.
 pub(crate) async fn finish(
     session: &mut Session<'_>,
-    operation: v1::Operation,
+    mut operation: v1::Operation,
     wait: OperationWait,
 ) -> Result {
-    let operation = if wait.no_wait {
-        operation
-    } else {
-        follow(session, operation, Deadline::after(wait.timeout)).await?
-    };
+    if !wait.no_wait {
+        operation = follow(session, operation, Deadline::after(wait.timeout)).await?;
+    }
     let (checked, line) = (check(&operation), summary(&operation));
     let printed = session.print(&Operation::from(operation), |out| {
         if checked.is_ok() { writeln!(out, "{line}") } else { Ok(()) }

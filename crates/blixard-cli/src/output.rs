@@ -6,8 +6,12 @@ pub(crate) mod table;
 
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
 use anstyle::AnsiColor;
+use atomic_write_file::AtomicWriteFile;
+use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_api::view::{age, one_line, utc};
 
 use crate::terminal::{Terminal, has_colour, paint};
@@ -50,6 +54,11 @@ pub(crate) fn list(names: &[String], separator: &str) -> String {
     if names.is_empty() { NOTHING.to_owned() } else { one_line(&names.join(separator)) }
 }
 
+/// Creates a file that only its owner can read, and that gets its name when it is committed.
+pub(crate) fn create_private(path: &Path) -> io::Result<AtomicWriteFile> {
+    AtomicWriteFile::options().preserve_mode(false).preserve_owner(false).mode(0o600).open(path)
+}
+
 /// Standard output, and how to format text for it.
 pub(crate) struct Out<'a> {
     pub(crate) to: &'a mut dyn Write,
@@ -64,7 +73,7 @@ pub(crate) struct Out<'a> {
 impl Out<'_> {
     /// The width that tables must fit into, if any.
     pub(crate) fn max_width(&self) -> Option<usize> {
-        self.terminal.filter(|_| !self.wide).map(|terminal| (terminal.columns)())
+        if self.wide { None } else { self.terminal.map(|terminal| (terminal.columns)()) }
     }
 
     /// Colours a status text, such as that of a VM or node, according to its first word.

@@ -135,14 +135,12 @@ pub(crate) fn write_names(out: &mut Out<'_>, mut names: impl Iterator<Item = imp
 
 /// The error returned when a destructive command only showed a preview, because `--confirm` was not given.
 pub(crate) fn unconfirmed() -> Failure {
-    let error = "not confirmed; nothing was changed";
-    Failure::refused(error).hint("run again with `--confirm`")
+    Failure::refused("not confirmed; nothing was changed").hint("run again with `--confirm`")
 }
 
 /// Like [`unconfirmed`], for a command that could select other objects when it runs again.
 pub(crate) fn unconfirmed_with(arguments: &str) -> Failure {
-    Failure::refused("not confirmed; nothing was changed")
-        .hint(format!("run again with {arguments} and `--confirm`"))
+    unconfirmed().only_hint(format!("run again with {arguments} and `--confirm`"))
 }
 
 /// Builds a gRPC request that the daemon answers immediately.
@@ -155,6 +153,22 @@ pub(crate) fn waiting_call<T>(message: T, wait: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(wait.saturating_add(TIMEOUT));
     request
+}
+
+/// Sends a call again, up to `retries` times, while the cluster is temporarily unavailable, as during an election.
+pub(crate) async fn retry<T>(
+    retries: u32,
+    delay: Duration,
+    mut send: impl AsyncFnMut() -> Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T> {
+    let mut attempts = 0..retries;
+    loop {
+        match send().await.map_err(Failure::from) {
+            Err(failure) if failure.is_temporary() && attempts.next().is_some() => {}
+            result => return Ok(result?.into_inner()),
+        }
+        tokio::time::sleep(delay).await;
+    }
 }
 
 pub(crate) fn millis(time: Duration) -> u64 {

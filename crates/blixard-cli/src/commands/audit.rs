@@ -50,9 +50,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: AuditArgs) -> Result {
     }
     let mut table = Table::new(["TIME", "USER", "ACTION", "OBJECT", "RESULT", "SERVER", "REASON"]);
     let text: fn(&str) -> String = if session.out.wide { one_line } else { cell };
-    if !session.out.wide {
-        table.hide(&["SERVER"]);
-    }
+    table.wide_only(&["SERVER"]);
     for entry in &listed.calls {
         let object = if entry.object.is_empty() { NOTHING } else { &entry.object };
         let [user, action, object, result, server, reason] =

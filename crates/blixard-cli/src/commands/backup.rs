@@ -220,10 +220,8 @@ impl Place {
         };
         let invalid =
             |word: &str, problem| Failure::usage(format!("invalid value '{}': {problem}", one_line(word)));
-        let backup = id
-            .map(|id| backup_id(id).map_err(|problem| invalid(id, problem)))
-            .transpose()?
-            .unwrap_or_default();
+        let backup =
+            id.map_or(Ok(String::new()), |id| backup_id(id).map_err(|problem| invalid(id, problem)))?;
         let path = files::guest_path(path).map_err(|problem| invalid(path, problem))?;
         Ok(v1::ReadFilesRequest { source: Some(self.of(vm)), backup, path, ..Default::default() })
     }
@@ -274,8 +272,8 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
         BackupCommand::Cp { vm, words, target, replace, place } => {
             files::copy(session, place.files(&vm, &words)?, &target, replace).await
         }
-        BackupCommand::Pin(backup) => history::pin(session, &backup).await,
-        BackupCommand::Unpin(backup) => history::unpin(session, &backup).await,
+        BackupCommand::Pin(backup) => history::set_pinned(session, &backup, true).await,
+        BackupCommand::Unpin(backup) => history::set_pinned(session, &backup, false).await,
         BackupCommand::Delete { backup, dry_run, confirm } => {
             history::delete(session, &backup, dry_run || !confirm).await?;
             if dry_run || confirm { Ok(()) } else { Err(unconfirmed()) }
@@ -297,13 +295,12 @@ pub(super) async fn run(session: &mut Session<'_>, command: BackupCommand) -> Re
                 if name.contains('/') { name } else { format!("{}/{name}", vm.tenant()) }.parse::<VmId>()
             });
             let to_vm = to_vm.transpose().map_err(Failure::usage)?.unwrap_or_else(|| vm.clone());
-            let (source, id, dry_run) = (Some(place.of(&vm)), id.unwrap_or_default(), restore.is_preview());
             let request = RestoreBackupRequest {
                 request_id: request_id()?,
-                source,
-                id,
+                source: Some(place.of(&vm)),
+                id: id.unwrap_or_default(),
                 to_vm: to_vm.to_string(),
-                dry_run,
+                dry_run: restore.is_preview(),
             };
             session.survive_restarts();
             let begun = client.restore(waiting_call(request, REPOSITORY_WAIT)).await?.into_inner();
@@ -369,8 +366,6 @@ fn write_statuses(out: &mut Out<'_>, statuses: &[v1::BackupStatus]) -> io::Resul
             one_line(backup_reason(status)),
         ]);
     }
-    if !out.wide {
-        table.hide(&["SCHEDULE", "CHECKED"]);
-    }
+    table.wide_only(&["SCHEDULE", "CHECKED"]);
     table.write(out)
 }

@@ -72,9 +72,7 @@ async fn list(session: &mut Session<'_>, stale: bool) -> Result {
                 cell(&build.reason),
             ]);
         }
-        if !out.wide {
-            table.hide(&["SOURCE", "BUILDER"]);
-        }
+        table.wide_only(&["SOURCE", "BUILDER"]);
         table.write(out)
     })
 }

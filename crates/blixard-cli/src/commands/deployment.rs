@@ -187,9 +187,7 @@ fn write_table(out: &mut Out<'_>, records: &[DeploymentRecord]) -> io::Result<()
             cell(&record.reason),
         ]);
     }
-    if !out.wide {
-        table.hide(&["DURATION", "REASON"]);
-    }
+    table.wide_only(&["DURATION", "REASON"]);
     table.write(out)
 }
 

@@ -58,7 +58,7 @@ impl NameArg {
         if let Some(name) = &self.name {
             return Ok(name.to_string());
         }
-        let names: Vec<String> = read_all(session, false).await?.into_iter().map(|one| one.name).collect();
+        let names: Vec<String> = read_all(session, false).await?.into_iter().map(|repo| repo.name).collect();
         match names.as_slice() {
             [name] => Ok(name.clone()),
             [] => Err(Failure::new(ErrorKind::NotFound, NONE_DECLARED)),
@@ -73,7 +73,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: GitopsCommand) -> Re
         GitopsCommand::List { stale } => {
             let all = read_all(session, stale.stale).await?;
             let json = json!({ "repositories": all.iter().map(repository_json).collect::<Vec<_>>() });
-            return session.print_list(&json, all.iter().map(|one| &one.name), NONE_DECLARED, |out| {
+            return session.print_list(&json, all.iter().map(|repo| &repo.name), NONE_DECLARED, |out| {
                 write_table(out, &all)
             });
         }
@@ -90,24 +90,24 @@ pub(super) async fn run(session: &mut Session<'_>, command: GitopsCommand) -> Re
     session.print_line(&repository_json(&repository), format_args!("{}: {done}", cell(&repository.name)))
 }
 
-fn repository_json(one: &GitopsRepository) -> Value {
+fn repository_json(repo: &GitopsRepository) -> Value {
     let number = |number: u64| (number > 0).then_some(number);
     json!({
-        "name": one.name,
-        "url": one.url,
-        "branch": one.branch,
-        "directory": some(&one.directory),
-        "user": one.user,
-        "status": one.status().label(),
-        "commit": some(&one.commit),
-        "subject": some(&one.subject),
-        "outcome": one.outcome().label(),
-        "builder": some(&one.builder),
-        "startedAtMs": number(one.started_at_ms),
-        "deployment": number(one.deployment),
-        "build": number(one.build),
-        "error": some(&one.error),
-        "hint": some(&one.hint),
+        "name": repo.name,
+        "url": repo.url,
+        "branch": repo.branch,
+        "directory": some(&repo.directory),
+        "user": repo.user,
+        "status": repo.status().label(),
+        "commit": some(&repo.commit),
+        "subject": some(&repo.subject),
+        "outcome": repo.outcome().label(),
+        "builder": some(&repo.builder),
+        "startedAtMs": number(repo.started_at_ms),
+        "deployment": number(repo.deployment),
+        "build": number(repo.build),
+        "error": some(&repo.error),
+        "hint": some(&repo.hint),
     })
 }
 
@@ -115,28 +115,26 @@ fn repository_json(one: &GitopsRepository) -> Value {
 fn write_table(out: &mut Out<'_>, all: &[GitopsRepository]) -> io::Result<()> {
     let mut table =
         Table::new(["NAME", "BRANCH", "STATUS", "COMMIT", "DEPLOYMENT", "STARTED", "USER", "URL", "SUBJECT"]);
-    for one in all {
+    for repo in all {
         table.row([
-            cell(&one.name),
-            cell(&one.branch),
-            one.status().label().to_owned(),
-            or_nothing(some(cell(&short_commit(&one.commit)))),
-            or_nothing((one.deployment > 0).then(|| one.deployment.to_string())),
-            or_nothing((one.started_at_ms > 0).then(|| out.time(one.started_at_ms))),
-            cell(&one.user),
-            cell(&one.url),
-            or_nothing(some(cell(&one.subject))),
+            cell(&repo.name),
+            cell(&repo.branch),
+            repo.status().label().to_owned(),
+            or_nothing(some(cell(&short_commit(&repo.commit)))),
+            or_nothing((repo.deployment > 0).then(|| repo.deployment.to_string())),
+            or_nothing((repo.started_at_ms > 0).then(|| out.time(repo.started_at_ms))),
+            cell(&repo.user),
+            cell(&repo.url),
+            or_nothing(some(cell(&repo.subject))),
         ]);
     }
-    if !out.wide {
-        table.hide(&["USER", "URL"]);
-    }
+    table.wide_only(&["USER", "URL"]);
     table.write(out)?;
-    for one in all.iter().filter(|one| !(one.error.is_empty() && one.hint.is_empty())) {
-        let problem = if one.error.is_empty() { one.status().label() } else { &one.error };
-        writeln!(out, "\n{}: {}", cell(&one.name), one_line(problem))?;
-        if !one.hint.is_empty() {
-            writeln!(out, "  {}", one_line(&one.hint))?;
+    for repo in all.iter().filter(|repo| !(repo.error.is_empty() && repo.hint.is_empty())) {
+        let problem = if repo.error.is_empty() { repo.status().label() } else { &repo.error };
+        writeln!(out, "\n{}: {}", cell(&repo.name), one_line(problem))?;
+        if !repo.hint.is_empty() {
+            writeln!(out, "  {}", one_line(&repo.hint))?;
         }
     }
     Ok(())

@@ -97,8 +97,6 @@ fn write_table(out: &mut Out<'_>, operations: &[v1::Operation]) -> io::Result<()
             one_line(&operation_note(operation)),
         ]);
     }
-    if !out.wide {
-        table.hide(&["BY"]);
-    }
+    table.wide_only(&["BY"]);
     table.write(out)
 }

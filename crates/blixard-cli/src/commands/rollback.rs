@@ -2,8 +2,6 @@
 
 mod flake;
 
-use std::io::Write as _;
-
 use blixard_api::v1::{DeploymentStep, RollbackPreview, RollbackRequest};
 use blixard_api::view::{flake_of, one_line, rollback_heading, rollback_preview};
 use clap::Args;
@@ -13,7 +11,7 @@ use self::flake::Chosen;
 use crate::args::deployment_number;
 use crate::error::{Result, too_old};
 use crate::flake::is_source_of;
-use crate::output::{Format, json};
+use crate::output::json;
 use crate::resources::deployment::summary_json;
 use crate::rollout::rollback::{self, RollbackWait, Scope};
 use crate::rollout::wait::Deadline;
@@ -95,11 +93,7 @@ fn write_preview(session: &mut Session<'_>, preview: &RollbackPreview) -> Result
     for warning in &preview.warnings {
         session.reporter.warning(one_line(warning));
     }
-    if session.format == Format::Json {
-        return json::write(session.out, &preview_json(preview));
-    }
-    let text = preview_text(session, preview);
-    Ok(writeln!(session.out, "{text}")?)
+    session.print_line(&preview_json(preview), preview_text(session, preview))
 }
 
 async fn confirm(session: &mut Session<'_>, preview: &RollbackPreview) -> Result {
@@ -112,7 +106,7 @@ async fn confirm(session: &mut Session<'_>, preview: &RollbackPreview) -> Result
 fn preview_json(preview: &RollbackPreview) -> Value {
     let step = |step: &DeploymentStep| {
         let mut entry = json!({ "vm": step.vm, "generationBefore": step.generation_before, "generation": step.generation });
-        if let (Some(keys), Some(name)) = (entry.as_object_mut(), json::some(step.renamed_from.clone())) {
+        if let (Some(keys), Some(name)) = (entry.as_object_mut(), json::some(step.renamed_from.as_str())) {
             keys.insert("renamedFrom".to_owned(), name.into());
         }
         entry

@@ -109,7 +109,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
             if !stage {
                 return set(session, &secret, request).await;
             }
-            session.secrets().stage(call(request)).await?.into_inner();
+            session.secrets().stage(call(request)).await?;
             let line = format_args!("{secret}: staged; roll it out with `blixard secret apply`");
             session.print_line(&json!({ "secret": secret, "staged": true }), line)
         }
@@ -123,7 +123,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: SecretCommand) -> Re
         SecretCommand::Discard { secret } => {
             let request =
                 SecretRequest { request_id: request_id()?, secret: secret.to_string(), confirm: false };
-            session.secrets().discard(call(request)).await?.into_inner();
+            session.secrets().discard(call(request)).await?;
             let line = format_args!("{secret}: discarded the staged value");
             session.print_line(&json!({ "secret": secret, "staged": false }), line)
         }
@@ -227,7 +227,7 @@ fn table(out: &mut Out<'_>, secrets: &[SecretInfo]) -> io::Result<()> {
 
 async fn delete(session: &mut Session<'_>, id: &SecretId, confirm: bool) -> Result {
     let request = DeleteSecretRequest { request_id: request_id()?, secret: id.to_string(), confirm };
-    session.secrets().delete(call(request)).await?.into_inner();
+    session.secrets().delete(call(request)).await?;
     session.print_line(&json!({ "secret": id, "deleted": true }), format_args!("{id}: deleted"))
 }
 

@@ -6,9 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use blixard_api::v1::restore_snapshot_request::Source;
-use blixard_api::v1::{
-    self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
-};
+use blixard_api::v1::{self, CreateSnapshotRequest, DeleteSnapshotRequest, ListSnapshotsRequest};
 use blixard_api::view::{Label as _, snapshot_note, snapshot_size};
 use blixard_model::{SnapshotName, VmId};
 use clap::{Args, Subcommand};
@@ -150,17 +148,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: SnapshotCommand) -> 
         }
         SnapshotCommand::Restore { snapshot: SnapshotArg { vm, name }, restore } => {
             session.announce_target();
-            let (source, dry_run) = (Some(Source::Snapshot(name.to_string())), restore.is_preview());
-            let request = RestoreSnapshotRequest {
-                request_id: request_id()?,
-                vm: vm.to_string(),
-                source,
-                dry_run,
-                shown_taken_at_ms: None,
-            };
-            session.survive_restarts();
-            let begun = client.restore(call(request)).await?.into_inner();
-            restore::conclude(session, &vm, begun, restore).await
+            restore::from_snapshot(session, &vm, Source::Snapshot(name.to_string()), restore).await
         }
     }
 }
@@ -182,13 +170,9 @@ async fn delete(
     session.survive_restarts();
     let response = session.snapshots().delete(waiting_call(request, wait)).await?.into_inner();
     if !response.gone && !no_wait {
-        let failure = Failure::unfinished(format!(
-            "snapshot {name} of {vm} has not been removed yet by {}",
-            response.node
-        ));
-        return Err(
-            failure.hint("the deletion continues in the background, and waits while the file system of a share is not mounted; check it with `blixard snapshot list`")
-        );
+        let problem = format!("snapshot {name} of {vm} has not been removed yet by {}", response.node);
+        let hint = "the deletion continues in the background, and waits while the file system of a share is not mounted; check it with `blixard snapshot list`";
+        return Err(Failure::unfinished(problem).hint(hint));
     }
     let verb = if response.gone { "deleted" } else { "deleting" };
     session.print_line(
@@ -248,8 +232,6 @@ fn write_table(out: &mut Out<'_>, snapshots: &[v1::Snapshot]) -> io::Result<()> 
             snapshot_note(snapshot).to_owned(),
         ]);
     }
-    if !out.wide {
-        table.hide(&["VOLUMES", "CLUSTER"]);
-    }
+    table.wide_only(&["VOLUMES", "CLUSTER"]);
     table.write(out)
 }

@@ -22,7 +22,7 @@ use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, or_nothing};
-use crate::session::{Session, call, millis, request_id, waiting_call};
+use crate::session::{Session, call, millis, request_id, retry, waiting_call};
 use console::Console;
 
 /// How long one call waits for a run. After each call, the reason of a pending run is shown if it has changed.
@@ -208,22 +208,11 @@ async fn wait_once(
     retry_delay: Duration,
 ) -> Result<TaskRun> {
     let wait = Duration::from_millis(request.wait_ms);
-    let mut retries = 0;
-    loop {
-        match tasks
-            .wait(waiting_call(request.clone(), wait))
-            .await
-            .map(tonic::Response::into_inner)
-            .map_err(Failure::from)
-        {
-            Err(failure) if failure.is_temporary() && retries < RETRIES => retries += 1,
-            Err(failure) if failure.kind == ErrorKind::Unreachable => {
-                return Err(failure.hint(resume_hint(&request.vm, request.run)));
-            }
-            result => return result,
-        }
-        tokio::time::sleep(retry_delay).await;
-    }
+    let send = async || tasks.wait(waiting_call(request.clone(), wait)).await;
+    retry(RETRIES, retry_delay, send).await.map_err(|failure| {
+        let is_unreachable = failure.kind == ErrorKind::Unreachable;
+        failure.optional_hint(is_unreachable.then(|| resume_hint(&request.vm, request.run)))
+    })
 }
 
 fn resume_hint(vm: &str, run: u64) -> String {
@@ -233,10 +222,7 @@ fn resume_hint(vm: &str, run: u64) -> String {
 /// Prints a run that the command has waited for, and fails unless it has succeeded.
 fn conclude(session: &mut Session<'_>, run: &TaskRun) -> Result {
     // The exit code must show the task's result even if standard output is closed.
-    let printed = match session.format {
-        Format::Json => json::write_line(session.out, &run_json(run)),
-        Format::Table => Ok(()),
-    };
+    let printed = if session.format == Format::Json { print(session, run) } else { Ok(()) };
     result_of(run)?;
     session.reporter.line(format_args!("{}: run {} succeeded", run.vm, run.number));
     printed
@@ -279,9 +265,8 @@ async fn list(session: &mut Session<'_>, request: ListTasksRequest, only: Option
     }
     let json = json!({ "tasks": tasks.iter().map(task_json).collect::<Vec<_>>() });
     let names = tasks.iter().map(|task| &task.vm);
-    session.print_list(&json, names, "no tasks; deploy a VM with `blixard.vm.task = true`", |out| match tasks
-        .first()
-    {
+    let none = "no tasks; deploy a VM with `blixard.vm.task = true`";
+    session.print_list(&json, names, none, |out| match tasks.first() {
         Some(task) if only.is_some() => write_runs(out, &task.runs),
         _ => write_tasks(out, &tasks),
     })

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::GlobalArgs;
 use crate::args::time::parse_duration;
-use crate::connect::{Channel, Target, connect};
+use crate::connect::{Channel, Target, connect, connect_once};
 use crate::environment::Environment;
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::{Format, Out, OutputFormat, json};
@@ -143,11 +143,8 @@ async fn refresh(
         match Box::pin(timeout(REFRESH_TIMEOUT, link.read(args))).await.unwrap_or_else(timed_out) {
             Ok(next) => (top, read_at_ms) = (next, (display.now_ms)()),
             Err(failure) if failure.kind == ErrorKind::Unreachable => {
-                outage = Some(format!(
-                    "retrying; last update at {}: {}",
-                    utc(read_at_ms),
-                    one_line(&failure.message())
-                ));
+                let reason = one_line(&failure.message());
+                outage = Some(format!("retrying; last update at {}: {reason}", utc(read_at_ms)));
             }
             Err(failure) => return Err(failure),
         }
@@ -162,10 +159,7 @@ struct Reconnecting {
 
 impl Reconnecting {
     async fn read(&mut self, args: &TopArgs) -> Result<Top> {
-        let channel = match self.channel.take() {
-            Some(channel) => channel,
-            None => connect(&self.target).await?,
-        };
+        let channel = connect_once(&self.target, self.channel.take()).await?;
         let result = read(channel.clone(), args).await;
         self.channel = result.as_ref().err().is_none_or(Failure::is_temporary).then_some(channel);
         result

@@ -35,7 +35,7 @@ pub(crate) struct UiArgs {
 
 pub(super) async fn run(session: &mut Session<'_>, args: &UiArgs) -> Result {
     session.announce_target();
-    session.monitoring().health(call(ClusterHealthRequest::default())).await?.into_inner();
+    session.monitoring().health(call(ClusterHealthRequest::default())).await?;
     let port = args.port.unwrap_or(0);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
         Failure::usage(format!("cannot listen on 127.0.0.1:{port}: {error}"))

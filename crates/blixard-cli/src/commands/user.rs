@@ -52,9 +52,7 @@ pub(super) async fn run(session: &mut Session<'_>, UserCommand::List(stale): Use
 fn write_table(out: &mut Out<'_>, users: &[User]) -> io::Result<()> {
     let mut table =
         Table::new(["USER", "ROLES", "LOGINS", "TOKEN", "STATUS", "LAST USED", "EXPIRES", "NOTE"]);
-    if !out.wide {
-        table.hide(&["LOGINS", "EXPIRES"]);
-    }
+    table.wide_only(&["LOGINS", "EXPIRES"]);
     for user in users {
         for token in user.tokens.iter().map(Some).chain(user.tokens.is_empty().then_some(None)) {
             table.row([

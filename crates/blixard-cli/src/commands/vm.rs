@@ -11,7 +11,6 @@ pub(super) mod list;
 pub(super) mod logs;
 mod moves;
 mod rollback;
-mod scale;
 mod show;
 mod targets;
 
@@ -106,7 +105,7 @@ pub(crate) enum VmCommand {
     /// It needs neither the flake nor a builder. The next deployment of the flake sets the number again. With 0, the
     /// first replica remains as a stopped VM.
     #[command(after_help = "Examples:\n  blixard vm scale shop/web 5\n  blixard vm scale shop/worker 0")]
-    Scale(scale::ScaleArgs),
+    Scale(rollback::ScaleArgs),
     /// Print a VM's public SSH host key, also before its first deployment.
     ///
     /// The key depends only on the cluster and on the VM's tenant and name. The guest receives it if it sets
@@ -201,7 +200,7 @@ async fn run_on_vms(session: &mut Session<'_>, command: &VmCommand) -> Result {
         VmCommand::Logs(args) => logs::run(session, args).await,
         VmCommand::Console { vm, .. } => logs::console(session, vm.clone()).await,
         VmCommand::Rollback(args) => rollback::run(session, args).await,
-        VmCommand::Scale(args) => scale::run(session, args).await,
+        VmCommand::Scale(args) => rollback::scale(session, args).await,
         // These commands need no session, and never get here.
         VmCommand::Guest(_) => Ok(()),
     }

@@ -219,7 +219,7 @@ async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result {
     };
     let response = session.volumes().forget(call(request)).await?.into_inner();
     for warning in &response.warnings {
-        session.reporter.warning(format_args!("{}", one_line(warning)));
+        session.reporter.warning(one_line(warning));
     }
     let convert = |v1::ForgottenVolume { volume, node, size_mib, life: instance, image }| ForgottenVolume {
         volume,
@@ -268,9 +268,7 @@ struct ForgottenVolume {
 
 fn write_table(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
     let mut table = Table::new(["VOLUME", "NODE", "SIZE", "FULL", "STATE", "USE", "IMAGE", "DATA"]);
-    if !out.wide {
-        table.hide(&["DATA"]);
-    }
+    table.wide_only(&["DATA"]);
     if volumes.iter().all(|volume| volume.space.is_none()) {
         table.hide(&["FULL"]);
     }

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use blixard_api::v1::restore_snapshot_request::Source;
 use blixard_api::v1::{self, VmStatus};
 use blixard_api::view::{Label as _, restore_preview};
 use blixard_model::VmId;
@@ -15,7 +16,7 @@ use crate::output::json::some;
 use crate::resources::operation::Operation;
 use crate::resources::{spec, vm};
 use crate::rollout::wait::Deadline;
-use crate::session::{Session, unconfirmed, unconfirmed_with};
+use crate::session::{Session, call, request_id, unconfirmed, unconfirmed_with};
 
 /// How long a restored VM may take to start, unless `--timeout` is given. Its health deadline is added to this.
 const START_TIMEOUT: Duration = Duration::from_mins(10);
@@ -51,6 +52,25 @@ struct Restored {
     restarts: bool,
     generation: Option<u64>,
     dry_run: bool,
+}
+
+/// Previews or runs the restore of one of the VM's snapshots.
+pub(crate) async fn from_snapshot(
+    session: &mut Session<'_>,
+    vm: &VmId,
+    source: Source,
+    args: RestoreArgs,
+) -> Result {
+    let request = v1::RestoreSnapshotRequest {
+        request_id: request_id()?,
+        vm: vm.to_string(),
+        source: Some(source),
+        dry_run: args.is_preview(),
+        shown_taken_at_ms: None,
+    };
+    session.survive_restarts();
+    let begun = session.snapshots().restore(call(request)).await?.into_inner();
+    conclude(session, vm, begun, args).await
 }
 
 /// Prints a preview, or follows the restore that the daemon has begun.

@@ -51,6 +51,7 @@ pub(crate) struct Table<const N: usize> {
     heading: [&'static str; N],
     rows: Vec<[String; N]>,
     hidden: Vec<&'static str>,
+    wide_only: &'static [&'static str],
 }
 
 /// A visible column of a table.
@@ -63,7 +64,7 @@ struct Column {
 
 impl<const N: usize> Table<N> {
     pub(crate) fn new(heading: [&'static str; N]) -> Self {
-        Self { heading, rows: Vec::new(), hidden: Vec::new() }
+        Self { heading, rows: Vec::new(), hidden: Vec::new(), wide_only: &[] }
     }
 
     pub(crate) fn row(&mut self, row: [String; N]) {
@@ -75,13 +76,18 @@ impl<const N: usize> Table<N> {
         self.hidden.extend(headings);
     }
 
+    /// Shows the columns with these headings only with `-o wide`.
+    pub(crate) const fn wide_only(&mut self, headings: &'static [&'static str]) {
+        self.wide_only = headings;
+    }
+
     pub(crate) fn write(&self, out: &mut Out<'_>) -> io::Result<()> {
         self.write_heading(out)?;
         self.write_rows(out, |_| true)
     }
 
     pub(crate) fn write_heading(&self, out: &mut Out<'_>) -> io::Result<()> {
-        let columns = self.layout(out.max_width());
+        let columns = self.layout(out);
         let text = line(out, &columns, &self.heading.map(str::to_owned));
         let text = paint(has_colour(out.terminal), anstyle::Style::new().bold(), &text);
         writeln!(out, "{text}")
@@ -93,7 +99,7 @@ impl<const N: usize> Table<N> {
         out: &mut Out<'_>,
         is_selected: impl Fn(usize) -> bool,
     ) -> io::Result<()> {
-        let columns = self.layout(out.max_width());
+        let columns = self.layout(out);
         let Some((last, others)) = columns.split_last() else { return Ok(()) };
         for (_, row) in self.rows.iter().enumerate().filter(|(index, _)| is_selected(*index)) {
             let tail = row.get(last.index).map_or("", String::as_str);
@@ -113,14 +119,15 @@ impl<const N: usize> Table<N> {
     }
 
     /// Sizes the visible columns.
-    fn layout(&self, max_width: Option<usize>) -> Vec<Column> {
-        let visible = self.heading.into_iter().enumerate().filter(|(_, name)| !self.hidden.contains(name));
+    fn layout(&self, out: &Out<'_>) -> Vec<Column> {
+        let is_hidden = |name| self.hidden.contains(&name) || !out.wide && self.wide_only.contains(&name);
+        let visible = self.heading.into_iter().enumerate().filter(|(_, name)| !is_hidden(*name));
         let column = |index: usize, heading: &'static str| {
             let cells = self.rows.iter().filter_map(|row| row.get(index)).map(|cell| cell.chars().count());
             Column { index, heading, width: cells.fold(heading.len(), usize::max), gap: GAP }
         };
         let mut columns: Vec<Column> = visible.map(|(index, heading)| column(index, heading)).collect();
-        if let Some(max_width) = max_width.filter(|max_width| total_width(&columns) > *max_width) {
+        if let Some(max_width) = out.max_width().filter(|max_width| total_width(&columns) > *max_width) {
             shrink(&mut columns, max_width);
         }
         columns

@@ -49,9 +49,7 @@ impl ApiToken {
 pub(crate) fn write_table(out: &mut Out<'_>, tokens: &[ApiToken]) -> io::Result<()> {
     let mut table =
         Table::new(["ID", "USER", "STATUS", "CREATED", "EXPIRES", "RENEWABLE UNTIL", "LAST USED", "NOTE"]);
-    if !out.wide {
-        table.hide(&["CREATED", "RENEWABLE UNTIL"]);
-    }
+    table.wide_only(&["CREATED", "RENEWABLE UNTIL"]);
     for token in tokens {
         let [created, expires] = [token.created_at_ms, token.expires_at_ms].map(utc);
         let status = token.status.to_owned();

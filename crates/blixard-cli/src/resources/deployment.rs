@@ -37,7 +37,7 @@ pub(crate) fn summary_json(record: &DeploymentRecord) -> Value {
 pub(crate) fn report_notes(session: &mut Session<'_>, record: &DeploymentRecord) {
     for line in record.notes.iter().flat_map(|notes| &notes.lines) {
         match line.strip_prefix("warning: ") {
-            Some(warning) => session.reporter.warning(format_args!("{}", one_line(warning))),
+            Some(warning) => session.reporter.warning(one_line(warning)),
             None => session.reporter.line(one_line(line)),
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_api::v1::{ClusterHealth, ClusterHealthRequest, StatusRequest, StatusResponse};
 use blixard_api::view::one_line;
 
-use crate::connect::{Channel, Target, connect};
+use crate::connect::{Channel, Target, connect, connect_once};
 use crate::error::{ErrorKind, Failure, Result};
 use crate::session::{Session, call};
 
@@ -45,10 +45,7 @@ pub(crate) async fn try_connect(
     // The timeout excludes an SSH login, which may wait for a password.
     let logged_in = if target.is_remote() { Some(connect(target).await?) } else { None };
     let read = async {
-        let channel = match logged_in {
-            Some(channel) => channel,
-            None => connect(target).await?,
-        };
+        let channel = connect_once(target, logged_in).await?;
         let status = channel.cluster().status(request).await?.into_inner();
         Ok((channel, status))
     };

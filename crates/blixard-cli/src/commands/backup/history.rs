@@ -1,6 +1,6 @@
 //! Lists, pins, unpins and deletes the backups of one VM.
 
-use blixard_api::v1::{BackupDetails, ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
+use blixard_api::v1::{ChangeBackupRequest, ListVolumeBackupsResponse, VolumeBackup};
 use blixard_api::view::{one_line, short_backup_id, size, utc};
 use blixard_model::VmId;
 use serde_json::{Value, json};
@@ -63,41 +63,23 @@ fn request(
     waiting_call(ChangeBackupRequest { source: Some(place.of(vm)), id: id.clone(), dry_run }, REPOSITORY_WAIT)
 }
 
-pub(super) async fn pin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
+/// Pins or unpins a backup. The JSON describes the backup as it was.
+pub(super) async fn set_pinned(session: &mut Session<'_>, backup: &NamedBackup, pins: bool) -> Result {
     session.survive_restarts();
-    let details = session.volume_backups().pin(request(backup, false)).await?.into_inner();
-    let result =
-        if details.pinned { "was already pinned".to_owned() } else { changed("is pinned", backup, &details) };
-    print_change(session, backup, details, &result)
-}
-
-pub(super) async fn unpin(session: &mut Session<'_>, backup: &NamedBackup) -> Result {
-    session.survive_restarts();
-    let details = session.volume_backups().unpin(request(backup, false)).await?.into_inner();
-    let result = if details.pinned {
-        changed("is no longer pinned", backup, &details)
-    } else {
-        "was not pinned".to_owned()
+    let mut client = session.volume_backups();
+    let request = request(backup, false);
+    let details = if pins { client.pin(request).await } else { client.unpin(request).await }?.into_inner();
+    let new_id = some(details.new_id.as_str());
+    let whereabouts = match new_id {
+        Some(id) => format!("its new ID is {}", short_backup_id(id)),
+        None => format!("`blixard backup list {}` shows its new ID", backup.vm),
     };
-    print_change(session, backup, details, &result)
-}
-
-fn changed(state: &str, backup: &NamedBackup, details: &BackupDetails) -> String {
-    if details.new_id.is_empty() {
-        format!("{state}; `blixard backup list {}` shows its new ID", backup.vm)
-    } else {
-        format!("{state}; its new ID is {}", short_backup_id(&details.new_id))
-    }
-}
-
-/// The JSON describes the backup as it was.
-fn print_change(
-    session: &mut Session<'_>,
-    backup: &NamedBackup,
-    details: BackupDetails,
-    result: &str,
-) -> Result {
-    let new_id = some(details.new_id.clone());
+    let result = match (details.pinned, pins) {
+        (true, true) => "was already pinned".to_owned(),
+        (false, false) => "was not pinned".to_owned(),
+        (false, true) => format!("is pinned; {whereabouts}"),
+        (true, false) => format!("is no longer pinned; {whereabouts}"),
+    };
     let mut json = json_of(&details.backup.unwrap_or_default());
     if let Some(keys) = json.as_object_mut() {
         keys.insert("newId".to_owned(), new_id.into());

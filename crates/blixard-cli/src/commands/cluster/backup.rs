@@ -1,11 +1,9 @@
 //! `blixard cluster backup`: writes the file that the daemon streams.
 
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
-use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_api::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
 use blixard_api::view::{count, size};
 use clap::Args;
@@ -13,7 +11,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use crate::error::{Failure, Result};
-use crate::output::{Format, json};
+use crate::output::{Format, create_private};
 use crate::session::{Session, call};
 
 const EXAMPLES: &str = "\
@@ -72,26 +70,17 @@ pub(super) async fn run(session: &mut Session<'_>, args: BackupArgs) -> Result {
         save(&file, stream).await?
     };
     let file = file.display().to_string();
-    match session.format {
-        Format::Json => json::write(
-            session.out,
-            &serde_json::json!({
-                "file": file, "revision": revision, "nodes": nodes, "vms": vms, "bytes": bytes, "encrypted": encrypted,
-            }),
-        ),
-        Format::Table => {
-            let nodes = count(nodes, "node");
-            let vms = count(vms, "VM");
-            let bytes = size(bytes);
-            let form = if encrypted { "encrypted" } else { "not encrypted; keep it secret" };
-            let summary = format!("backed up {nodes} and {vms} at revision {revision} ({bytes}, {form})");
-            if is_stream {
-                session.reporter.line(summary);
-                return Ok(());
-            }
-            Ok(writeln!(session.out, "{file}: {summary}")?)
-        }
+    let form = if encrypted { "encrypted" } else { "not encrypted; keep it secret" };
+    let contents = format!("{} and {}", count(nodes, "node"), count(vms, "VM"));
+    let summary = format!("backed up {contents} at revision {revision} ({}, {form})", size(bytes));
+    if is_stream {
+        session.reporter.line(summary);
+        return Ok(());
     }
+    let json = serde_json::json!({
+        "file": file, "revision": revision, "nodes": nodes, "vms": vms, "bytes": bytes, "encrypted": encrypted,
+    });
+    session.print_line(&json, format_args!("{file}: {summary}"))
 }
 
 /// Writes the backup that the daemon streams to `path`. An earlier backup is replaced only once the new one is complete
@@ -133,7 +122,7 @@ fn create(path: &Path) -> io::Result<AtomicWriteFile> {
     if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it exists and is not a regular file"));
     }
-    AtomicWriteFile::options().preserve_mode(false).preserve_owner(false).mode(0o600).open(path)
+    create_private(path)
 }
 
 #[cfg(test)]

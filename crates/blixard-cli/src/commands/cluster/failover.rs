@@ -5,8 +5,7 @@ use std::io::Write as _;
 use blixard_api::v1::{SetFailoverRequest, StatusRequest};
 use clap::Subcommand;
 
-use crate::error::Result;
-use crate::error::too_old;
+use crate::error::{Result, too_old};
 use crate::output::{Format, json};
 use crate::resources::failover::Failover;
 use crate::resources::status::read_status;
@@ -50,7 +49,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: FailoverCommand) -> 
         _ => writeln!(session.out, "failover {}", failover.summary())?,
     }
     for exception in failover.exceptions() {
-        session.reporter.warning(format_args!("{exception}"));
+        session.reporter.warning(exception);
     }
     Ok(())
 }

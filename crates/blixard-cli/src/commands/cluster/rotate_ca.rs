@@ -9,7 +9,7 @@ use data_encoding::HEXLOWER;
 
 use crate::args::time::parse_duration;
 use crate::error::{Failure, Result};
-use crate::output::{Format, json};
+use crate::output::Format;
 use crate::session::{Session, call, request_id};
 
 /// Replace the cluster's certificate authority.
@@ -80,10 +80,8 @@ fn waiting(progress: &RotateCaResponse) -> String {
 fn check(progress: &RotateCaResponse) -> Result {
     if !progress.disputed.is_empty() {
         let nodes = progress.disputed.join(", ");
-        return Err(Failure::unfinished(format!(
-            "the CA rotation has stopped: two machines claim to be {nodes}"
-        ))
-        .hint(
+        let message = format!("the CA rotation has stopped: two machines claim to be {nodes}");
+        return Err(Failure::unfinished(message).hint(
             "a copy of the node is running, or the old CA key is being misused; block that machine, then run \
              `blixard cluster rotate-ca --restart`",
         ));
@@ -107,24 +105,16 @@ fn timed_out(progress: &RotateCaResponse) -> Failure {
 fn write(session: &mut Session<'_>, progress: &RotateCaResponse) -> Result {
     let authority = HEXLOWER.encode(&progress.authority);
     let finished = progress.phase() == RotationPhase::Unspecified;
-    match session.format {
-        Format::Json => json::write(
-            session.out,
-            &serde_json::json!({
-                "authority": authority,
-                "finished": finished,
-                "nodes": progress.nodes,
-                "waitingFor": progress.waiting_for,
-            }),
-        ),
-        Format::Table if finished => {
-            writeln!(session.out, "rotated the certificate authority to {authority}")?;
-            writeln!(session.out, "nodes with a new certificate: {}", progress.nodes.join(", "))?;
-            session.reporter.line("create a new backup with `blixard cluster backup`");
-            Ok(())
-        }
-        Format::Table => Ok(writeln!(session.out, "rotating the certificate authority to {authority}")?),
+    let json = serde_json::json!({
+        "authority": authority, "finished": finished, "nodes": progress.nodes, "waitingFor": progress.waiting_for,
+    });
+    if !finished || session.format == Format::Json {
+        return session.print_line(&json, format_args!("rotating the certificate authority to {authority}"));
     }
+    writeln!(session.out, "rotated the certificate authority to {authority}")?;
+    writeln!(session.out, "nodes with a new certificate: {}", progress.nodes.join(", "))?;
+    session.reporter.line("create a new backup with `blixard cluster backup`");
+    Ok(())
 }
 
 #[cfg(test)]

@@ -59,23 +59,16 @@ pub(super) async fn cluster_key(session: &mut Session<'_>, args: RotateKeyArgs) 
     let RotateKeyResponse { key, secrets, waiting_for } = progress;
     let key = HEXLOWER.encode(&key);
     let finished = waiting_for.is_empty();
-    match session.format {
-        Format::Json => json::write(
-            session.out,
-            &json!({ "key": key, "finished": finished, "secrets": secrets, "waitingFor": waiting_for }),
-        ),
-        Format::Table if finished => {
-            writeln!(session.out, "rotated the cluster key to {key:.16}")?;
-            writeln!(session.out, "re-encrypted secrets: {secrets}")?;
-            session.out.flush()?;
-            session
-                .reporter
-                .line("the old key's holder may know the values; replace them with `blixard secret set`");
-            session.reporter.line(NEW_BACKUP);
-            Ok(())
-        }
-        Format::Table => Ok(writeln!(session.out, "rotating the cluster key to {key:.16}")?),
+    let json = json!({ "key": key, "finished": finished, "secrets": secrets, "waitingFor": waiting_for });
+    if !finished || session.format == Format::Json {
+        return session.print_line(&json, format_args!("rotating the cluster key to {key:.16}"));
     }
+    writeln!(session.out, "rotated the cluster key to {key:.16}")?;
+    writeln!(session.out, "re-encrypted secrets: {secrets}")?;
+    session.out.flush()?;
+    session.reporter.line("the old key's holder may know the values; replace them with `blixard secret set`");
+    session.reporter.line(NEW_BACKUP);
+    Ok(())
 }
 
 /// Polls until every secret is re-encrypted.
@@ -86,14 +79,8 @@ async fn follow(session: &mut Session<'_>, progress: &mut RotateKeyResponse) -> 
     while !progress.waiting_for.is_empty() {
         tokio::time::sleep(session.poll_interval).await;
         let request = RotateKeyRequest { status_only: true, ..RotateKeyRequest::default() };
-        match session
-            .secrets()
-            .rotate_key(call(request))
-            .await
-            .map(tonic::Response::into_inner)
-            .map_err(Failure::from)
-        {
-            Ok(response) => *progress = response,
+        match session.secrets().rotate_key(call(request)).await.map_err(Failure::from) {
+            Ok(response) => *progress = response.into_inner(),
             Err(failure) if failure.is_temporary() => {}
             Err(failure) => return Err(failure),
         }

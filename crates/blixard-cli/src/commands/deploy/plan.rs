@@ -145,22 +145,18 @@ pub(super) async fn start(
 pub(super) fn write(session: &mut Session<'_>, planned: Planned, unlisted: Vec<Unlisted>) -> Result {
     let mut vms: Vec<Vm> = planned.vms.into_iter().map(Vm::from).collect();
     let plan = json::some(planned.id);
-    match session.format {
-        Format::Json => json::write(session.out, &Plan { plan, vms, unlisted }),
-        Format::Table => {
-            vms.sort_by_key(|vm| vm.wave);
-            let apply = plan.as_deref().map(one_line).map(|id| {
-                format!(
-                    "to apply exactly this plan, run `blixard deploy --plan {id}` with the same arguments"
-                )
-            });
-            let groups = alike::group(vms.iter().collect(), session.out.wide, |vm| vm.key());
-            let removed = unlisted.iter().map(|vm| VmLine { vm: &vm.vm, node: "", text: vm.line() });
-            let removed = condense_equal(removed.collect(), session.out.wide);
-            let lines = groups.iter().flat_map(group_lines).chain(removed);
-            lines.chain(apply).try_for_each(|line| Ok(writeln!(session.out, "{line}")?))
-        }
+    if session.format == Format::Json {
+        return json::write(session.out, &Plan { plan, vms, unlisted });
     }
+    vms.sort_by_key(|vm| vm.wave);
+    let apply = plan.as_deref().map(one_line).map(|id| {
+        format!("to apply exactly this plan, run `blixard deploy --plan {id}` with the same arguments")
+    });
+    let groups = alike::group(vms.iter().collect(), session.out.wide, |vm| vm.key());
+    let removed = unlisted.iter().map(|vm| VmLine { vm: &vm.vm, node: "", text: vm.line() });
+    let removed = condense_equal(removed.collect(), session.out.wide);
+    let lines = groups.iter().flat_map(group_lines).chain(removed);
+    lines.chain(apply).try_for_each(|line| Ok(writeln!(session.out, "{line}")?))
 }
 
 impl From<PlannedVm> for Vm {
@@ -209,7 +205,7 @@ impl Vm {
             vm, change, generation_before, generation, builds, action, detail, canary, warnings, ..
         } = self;
         let texts: Vec<_> = detail.iter().chain(warnings).map(|text| text.replace(vm, "*")).collect();
-        let changes: Vec<_> = self.changes.lines().into_iter().collect();
+        let changes = self.changes.lines();
         format!("{:?}", (change, generation_before, generation, builds, action, canary, texts, changes))
     }
 

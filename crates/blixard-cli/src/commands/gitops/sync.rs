@@ -15,7 +15,7 @@ use crate::output::json::some;
 use crate::output::repeats::Repeats;
 use crate::rollout::record::{awaits_promotion, changes};
 use crate::rollout::wait::Deadline;
-use crate::session::{Session, call, millis, request_id, waiting_call};
+use crate::session::{Session, call, millis, request_id, retry, waiting_call};
 
 /// Number of consecutive reads that may fail while the cluster elects a leader.
 const RETRIES_MAX: u32 = 30;
@@ -80,12 +80,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
             }
         }
         if is_served && is_reached {
-            for vm in known
-                .record
-                .iter()
-                .filter(|record| record.ended_at_ms.is_some())
-                .flat_map(|record| &record.removed)
-            {
+            let ended = known.record.iter().filter(|record| record.ended_at_ms.is_some());
+            for vm in ended.flat_map(|record| &record.removed) {
                 session.reporter.line(format_args!("{}: removed", cell(vm)));
             }
             return conclude(session, &known);
@@ -103,8 +99,9 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
             }
             next = next(session, &known) => next?,
         };
-        if let Some(record) =
-            next.record.as_ref().filter(|_| is_served && known.deployment == next.deployment)
+        if is_served
+            && known.deployment == next.deployment
+            && let Some(record) = &next.record
         {
             for line in changes(&known.record.unwrap_or_default(), record, &mut repeats) {
                 session.reporter.line(line);
@@ -117,48 +114,41 @@ pub(super) async fn run(session: &mut Session<'_>, args: &SyncArgs) -> Result {
 /// Returns when the repository changes, or after the poll interval, because a step's reason changes without that.
 async fn next(session: &Session<'_>, known: &GitopsRepository) -> Result<GitopsRepository> {
     session.survive_restarts();
-    let (wait, mut retries) = (session.poll_interval, 0);
-    loop {
-        let request = GetGitopsRequest {
-            name: known.name.clone(),
-            known_revision: known.revision,
-            wait_ms: millis(wait),
-        };
-        match session.gitops().get(waiting_call(request, wait)).await.map_err(Failure::from) {
-            Err(failure) if failure.is_temporary() && retries < RETRIES_MAX => retries += 1,
-            result => return Ok(result?.into_inner()),
-        }
-        tokio::time::sleep(wait).await;
-    }
+    let wait = session.poll_interval;
+    let request =
+        GetGitopsRequest { name: known.name.clone(), known_revision: known.revision, wait_ms: millis(wait) };
+    retry(RETRIES_MAX, wait, async || session.gitops().get(waiting_call(request.clone(), wait)).await).await
 }
 
-fn progress(one: &GitopsRepository, is_served: bool) -> String {
-    let (commit, number) = (short_commit(&one.commit), one.deployment);
-    one_line(&match (one.outcome(), is_served) {
-        (GitopsStatus::Building, _) => format!("building {commit} on {}: {}", one.builder, one.subject),
+fn progress(repo: &GitopsRepository, is_served: bool) -> String {
+    let (commit, number) = (short_commit(&repo.commit), repo.deployment);
+    one_line(&match (repo.outcome(), is_served) {
+        (GitopsStatus::Building, _) => format!("building {commit} on {}: {}", repo.builder, repo.subject),
         (GitopsStatus::Deploying, true) => format!("rolling out {commit} in deployment {number}"),
         (GitopsStatus::Deploying, false) => format!("waiting for deployment {number} to end"),
-        (GitopsStatus::AwaitingPromotion, _) => format!("deployment {number} awaits promotion; {}", one.hint),
-        _ => format!("fetching {}", one.branch),
+        (GitopsStatus::AwaitingPromotion, _) => {
+            format!("deployment {number} awaits promotion; {}", repo.hint)
+        }
+        _ => format!("fetching {}", repo.branch),
     })
 }
 
-fn conclude(session: &mut Session<'_>, one: &GitopsRepository) -> Result {
-    let (name, commit) = (cell(&one.name), cell(&short_commit(&one.commit)));
-    let kind = match one.status() {
+fn conclude(session: &mut Session<'_>, repo: &GitopsRepository) -> Result {
+    let (name, commit) = (cell(&repo.name), cell(&short_commit(&repo.commit)));
+    let kind = match repo.status() {
         GitopsStatus::Deployed | GitopsStatus::AwaitingPromotion => {
-            let deployment = match one.deployment {
+            let deployment = match repo.deployment {
                 0 => "it needed no rollout".to_owned(),
                 number => format!("deployment {number}"),
             };
             session.print_line(
-                &repository_json(one),
-                format_args!("{name}: {commit} is {} ({deployment})", one.status().label()),
+                &repository_json(repo),
+                format_args!("{name}: {commit} is {} ({deployment})", repo.status().label()),
             )?;
-            if !one.hint.is_empty() && one.status() == GitopsStatus::Deployed {
-                session.reporter.warning(format_args!("{}", one_line(&one.hint)));
-            } else if !one.hint.is_empty() {
-                session.reporter.line(format_args!("hint: {}", one_line(&one.hint)));
+            if !repo.hint.is_empty() && repo.status() == GitopsStatus::Deployed {
+                session.reporter.warning(one_line(&repo.hint));
+            } else if !repo.hint.is_empty() {
+                session.reporter.line(format_args!("hint: {}", one_line(&repo.hint)));
             }
             return Ok(());
         }
@@ -167,6 +157,6 @@ fn conclude(session: &mut Session<'_>, one: &GitopsRepository) -> Result {
         _ => ErrorKind::Unfinished,
     };
     // The repository's result takes precedence over an error in writing the output.
-    let _ = session.print(&repository_json(one), |_| Ok(()));
-    Err(Failure::new(kind, format!("{name}: {}", one.error)).optional_hint(some(one.hint.clone())))
+    let _ = session.print(&repository_json(repo), |_| Ok(()));
+    Err(Failure::new(kind, format!("{name}: {}", repo.error)).optional_hint(some(&repo.hint)))
 }

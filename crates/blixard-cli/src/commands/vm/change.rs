@@ -9,8 +9,8 @@ use tonic::Status;
 
 use super::targets::{self, ChangeArgs, Target};
 use crate::error::{Failure, Result};
-use crate::output::repeats::{VmLine, write_condensed};
-use crate::output::{Format, Out};
+use crate::output::Out;
+use crate::output::repeats::VmLine;
 use crate::resources::spec;
 use crate::resources::vm::Vm;
 use crate::session::{Session, millis, request_id, waiting_call};
@@ -92,18 +92,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ChangeArgs, action: Ac
     let mut failures = targets::failures(errors, action.verb(), has_several);
     failures.extend(vms.iter().filter(|vm| !is_done(vm)).map(|vm| unfinished(vm, action)));
     if !skipped.is_empty() {
-        let skipped = skipped.join(", ");
-        session
-            .reporter
-            .warning(format_args!("not restarted, because another replica is not healthy: {skipped}"));
+        let warning =
+            format!("not restarted, because another replica is not healthy: {}", skipped.join(", "));
+        session.reporter.warning(warning);
     }
-    let written = match session.format {
-        Format::Json => targets::write_json(session.out, args, &vms),
-        Format::Table => {
-            let lines = vms.iter().filter(is_done).map(|vm| result_line(session.out, vm, action)).collect();
-            write_condensed(session.out, lines).map_err(Failure::from)
-        }
-    };
+    let lines = vms.iter().filter(is_done).map(|vm| result_line(session.out, vm, action)).collect();
+    let written = targets::print(session, args, &vms, lines);
     // A failure to start or stop a VM takes precedence over an error in writing the output.
     Failure::all(failures).and(written)
 }

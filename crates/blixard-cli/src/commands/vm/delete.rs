@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_api::v1::{DeleteVmRequest, DeleteVmResponse};
+use blixard_api::v1::{DeleteVmRequest, DeleteVmResponse, Snapshot};
 use blixard_api::view::one_line;
 use blixard_model::codec::HasBacking;
 use blixard_model::{Backing, VmId};
@@ -11,8 +11,9 @@ use serde::Serialize;
 
 use super::targets::{self, ChangeArgs, Target};
 use crate::error::{Failure, Result};
-use crate::output::repeats::{VmLine, condense_equal, write_condensed};
-use crate::output::{Format, NOTHING, json};
+use crate::output::repeats::{VmLine, condense_equal};
+use crate::output::{json, list};
+use crate::resources::copies;
 use crate::resources::vm::{self, Vm};
 use crate::resources::volume::{self, CEPH, Volume};
 use crate::session::{Session, millis, request_id, unconfirmed, unconfirmed_with, waiting_call};
@@ -90,23 +91,17 @@ async fn delete(session: &mut Session<'_>, args: &DeleteArgs) -> Result {
     for lines in condense_equal(kept_files, session.out.wide) {
         lines.lines().for_each(|line| session.reporter.line(line));
     }
-    for vm in &deleted {
-        if !vm.gone && !no_wait {
-            let failure = Failure::unfinished(format!("VM {} is still stopping", vm.vm));
-            failures.push(
-                failure.hint("the deletion continues in the background; check it with `blixard vm list`"),
-            );
+    let mut lines = Vec::new();
+    for Deleted { vm, gone, .. } in &deleted {
+        if *gone || no_wait {
+            let text = format!("{vm}: {}", if *gone { "deleted" } else { "deleting" });
+            lines.push(VmLine { vm, node: "", text });
+        } else {
+            let hint = "the deletion continues in the background; check it with `blixard vm list`";
+            failures.push(Failure::unfinished(format!("VM {vm} is still stopping")).hint(hint));
         }
     }
-    let written = match session.format {
-        Format::Json => targets::write_json(session.out, &args.change, &deleted),
-        Format::Table => {
-            let lines = deleted.iter().filter(|vm| vm.gone || no_wait).map(|Deleted { vm, gone, .. }| {
-                VmLine { vm, node: "", text: format!("{vm}: {}", if *gone { "deleted" } else { "deleting" }) }
-            });
-            write_condensed(session.out, lines.collect()).map_err(Failure::from)
-        }
-    };
+    let written = targets::print(session, &args.change, &deleted, lines);
     Failure::all(failures).and(written)
 }
 
@@ -121,16 +116,15 @@ fn warn_of_references(session: &mut Session<'_>, deleted: &[Target], vm: &VmId, 
 }
 
 async fn warn_of_snapshots(session: &mut Session<'_>, args: &DeleteArgs, targets: &[Target]) -> Result {
-    let snapshots =
-        if args.volumes { crate::resources::copies::snapshots(session).await? } else { Vec::new() };
-    for snapshot in
-        snapshots.iter().filter(|snapshot| targets.iter().any(|target| target.id.to_string() == snapshot.vm))
-    {
-        session.reporter.warning(format_args!(
-            "{}: `--volumes` also deletes snapshot {}",
-            snapshot.vm,
-            one_line(&snapshot.name)
-        ));
+    if !args.volumes {
+        return Ok(());
+    }
+    for Snapshot { vm, name, .. } in copies::snapshots(session).await? {
+        if targets.iter().any(|target| target.id.to_string() == vm) {
+            session
+                .reporter
+                .warning(format_args!("{vm}: `--volumes` also deletes snapshot {}", one_line(&name)));
+        }
     }
     Ok(())
 }
@@ -202,22 +196,13 @@ async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<Vec<Str
         let vm = vm::get(session, &target.id, false).await?;
         warn_of_references(session, &targets, &target.id, &vm.deletion_warnings);
         let prefix = format!("{}:", target.id);
-        vms.push((
-            vm.into(),
-            removed.iter().filter(|volume| volume.volume.starts_with(&prefix)).cloned().collect(),
-        ));
+        let volumes = removed.iter().filter(|volume| volume.volume.starts_with(&prefix));
+        vms.push((vm.into(), volumes.cloned().collect()));
     }
-    match session.format {
-        Format::Json => {
-            let previews: Vec<_> =
-                vms.iter().map(|(vm, removed)| WouldDelete::of(vm, args.volumes, removed)).collect();
-            targets::write_json(session.out, &args.change, &previews)?;
-        }
-        Format::Table => {
-            let previews = vms.iter().map(|(vm, removed)| preview_lines(vm, args.volumes, removed));
-            write_condensed(session.out, previews.collect())?;
-        }
-    }
+    let previews: Vec<_> =
+        vms.iter().map(|(vm, removed)| WouldDelete::of(vm, args.volumes, removed)).collect();
+    let lines = vms.iter().map(|(vm, removed)| preview_lines(vm, args.volumes, removed)).collect();
+    targets::print(session, &args.change, &previews, lines)?;
     Ok(targets.iter().map(|target| target.id.to_string()).collect())
 }
 
@@ -279,7 +264,7 @@ struct WouldDelete<'a> {
 
 impl<'a> WouldDelete<'a> {
     fn of(vm: &'a Vm, volumes: bool, removed_volumes: &'a [Volume]) -> Self {
-        let stops_on = vm.node.as_deref().filter(|_| vm.running_generation.is_some());
+        let stops_on = vm.running_generation.and(vm.node.as_deref());
         let generations = vm.generations.iter().map(|generation| generation.number).collect();
         Self { vm: &vm.vm, stops_on, generations, volumes, removed_volumes }
     }
@@ -294,9 +279,8 @@ fn preview_lines<'a>(vm: &'a Vm, volumes: bool, removed: &[Volume]) -> VmLine<'a
         }
         _ => format!("{name}: is not running"),
     }];
-    let numbers: Vec<String> =
-        vm.generations.iter().map(|generation| generation.number.to_string()).collect();
-    let numbers = if numbers.is_empty() { NOTHING.to_owned() } else { numbers.join(", ") };
+    let numbers: Vec<_> = vm.generations.iter().map(|generation| generation.number.to_string()).collect();
+    let numbers = list(&numbers, ", ");
     lines.push(format!("{name}: would be deleted (generations: {numbers})"));
     if volumes {
         lines.extend(removed_lines(name, removed));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tonic::Status;
 
 use crate::error::Result;
-use crate::output::{Format, json};
+use crate::output::Format;
 use crate::resources::group::{Group, write_json};
 use crate::session::{Session, call};
 
@@ -21,15 +21,11 @@ pub(super) async fn run(session: &mut Session<'_>, vm: &VmId) -> Result {
     {
         return replica_host_keys(session, &group).await;
     }
-    if session.format == Format::Json {
-        return json::write(session.out, &key_json(vm, &key));
+    if !key.delivered && session.format == Format::Table {
+        let warning = format!("{vm} gets this key only when deployed with `blixard.vm.hostKey = true`");
+        session.reporter.warning(warning);
     }
-    if !key.delivered {
-        session
-            .reporter
-            .warning(format_args!("{vm} gets this key only when deployed with `blixard.vm.hostKey = true`"));
-    }
-    Ok(writeln!(session.out, "{}", one_line(&key.public_key))?)
+    session.print_line(&key_json(vm, &key), one_line(&key.public_key))
 }
 
 /// Prints the key of each replica, with its name as the comment.

@@ -13,8 +13,8 @@ use tonic::Status;
 
 use crate::args::selector::Selector;
 use crate::error::{ErrorKind, Failure, Result};
-use crate::output::repeats::Repeats;
-use crate::output::{Out, json};
+use crate::output::repeats::{Repeats, VmLine, write_condensed};
+use crate::output::{Format, json};
 use crate::resources::group::Group;
 use crate::resources::spec;
 use crate::resources::vm::{self, Vm};
@@ -47,7 +47,7 @@ pub(crate) struct ChangeArgs {
 impl ChangeArgs {
     /// The VM, if the command line names exactly one. The command's JSON output is then an object instead of a list.
     pub(crate) fn single(&self) -> Option<&VmId> {
-        self.vms.first().filter(|_| self.vms.len() == 1 && !self.names_group)
+        if self.vms.len() == 1 && !self.names_group { self.vms.first() } else { None }
     }
 }
 
@@ -80,30 +80,27 @@ impl Target {
 /// Finds the VMs that a command acts on. Several names are all looked up first, so that a typo in one of them changes
 /// nothing.
 pub(super) async fn resolve(session: &Session<'_>, args: &ChangeArgs, waits: bool) -> Result<Vec<Target>> {
-    if let Some(id) = args.single().filter(|_| !waits) {
+    if args.vms.is_empty() {
+        return select(session, args.tenant.as_ref(), &args.selector).await;
+    }
+    if !waits && let Some(id) = args.single() {
+        let unknown = Duration::ZERO;
         return Ok(vec![Target {
             id: id.clone(),
             group: None,
-            stop_timeout: Duration::ZERO,
-            health_deadline: Duration::ZERO,
+            stop_timeout: unknown,
+            health_deadline: unknown,
         }]);
     }
     let mut targets: Vec<Target> = Vec::new();
     for id in &args.vms {
         if targets.iter().all(|target| target.id != *id) {
-            let named = targets_named(session, args, id).await?;
-            let new: Vec<Target> = named
-                .into_iter()
-                .filter(|found| targets.iter().all(|target| target.id != found.id))
-                .collect();
-            targets.extend(new);
+            let mut named = targets_named(session, args, id).await?;
+            named.retain(|found| targets.iter().all(|target| target.id != found.id));
+            targets.extend(named);
         }
     }
-    if args.vms.is_empty() {
-        select(session, args.tenant.as_ref(), &args.selector).await
-    } else {
-        Ok(targets)
-    }
+    Ok(targets)
 }
 
 /// Finds the VMs whose labels match. Fails if there are none.
@@ -242,15 +239,20 @@ async fn report_progress(
     }
 }
 
-/// Writes the JSON output: a single object for one named VM, and `{"vms": […]}` for a group, several names or a
-/// selector.
-pub(super) fn write_json<T: Serialize>(out: &mut Out<'_>, args: &ChangeArgs, vms: &[T]) -> Result {
+/// Prints the result: `lines`, or as JSON a single object for one named VM, and `{"vms": […]}` for a group, several names
+/// or a selector.
+pub(super) fn print<T: Serialize>(
+    session: &mut Session<'_>,
+    args: &ChangeArgs,
+    vms: &[T],
+    lines: Vec<VmLine<'_>>,
+) -> Result {
     #[derive(Serialize)]
     struct List<'a, T> {
         vms: &'a [T],
     }
-    match args.single() {
-        Some(_) => vms.iter().try_for_each(|vm| json::write(out, vm)),
-        None => json::write(out, &List { vms }),
+    if session.format == Format::Json && args.single().is_some() {
+        return vms.iter().try_for_each(|vm| json::write(session.out, vm));
     }
+    session.print(&List { vms }, |out| write_condensed(out, lines))
 }

@@ -45,7 +45,7 @@ pub(super) async fn run(
         choice: Some(choice),
         same_secrets: *same_secrets,
     };
-    session.volumes().choose(call(request)).await?.into_inner();
+    session.volumes().choose(call(request)).await?;
     session.print_line(
         &json!({ "vm": vm, "empty": empty, "current": current, "node": node }),
         format_args!("{vm}: starts with {data}"),

@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use atomic_write_file::AtomicWriteFile;
-use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_api::v1::export_volume_response::{End, Extent, Part};
 use blixard_api::v1::{self, ExportVolumeRequest};
 use blixard_api::view::{one_line, size};
@@ -15,6 +14,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::error::{ErrorKind, Failure, Result};
+use crate::output::create_private;
 use crate::resources::operation::OperationProgress;
 use crate::session::{Session, millis};
 
@@ -49,15 +49,7 @@ fn create(args: &ExportVolumeArgs) -> Result<AtomicWriteFile> {
         Ok(_) if !args.replace => {
             Err(Failure::refused(format!("{shown} exists")).hint("choose another file, or pass `--replace`"))
         }
-        _ => {
-            use std::os::unix::fs::OpenOptionsExt as _;
-            AtomicWriteFile::options()
-                .preserve_mode(false)
-                .preserve_owner(false)
-                .mode(0o600)
-                .open(&args.file)
-                .map_err(unwritable(&args.file))
-        }
+        _ => create_private(&args.file).map_err(unwritable(&args.file)),
     }
 }
 
@@ -66,10 +58,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ExportVolumeArgs) -> R
     if is_piped && session.out.terminal.is_some() {
         return Err(Failure::usage("standard output is a terminal").hint("redirect it, or name a file"));
     }
-    crate::flake::check_outside_flakes(
-        if is_piped { session.out_file } else { Some(&args.file) },
-        "a volume",
-    )?;
+    let path = if is_piped { session.out_file } else { Some(args.file.as_path()) };
+    crate::flake::check_outside_flakes(path, "a volume")?;
     let file = (!is_piped).then(|| create(args)).transpose()?;
     let mut interrupt = session.take_interrupt();
     let mut download = Download::new(args, file.as_ref());
