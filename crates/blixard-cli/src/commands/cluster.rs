@@ -3,24 +3,27 @@
 mod apply;
 mod backup;
 mod failover;
-mod init;
 mod join;
 mod network;
-mod preemption;
 mod rotate_ca;
 mod rotate_key;
 mod status;
 mod token;
 
-use clap::Subcommand;
+use std::io::Write as _;
+
+use blixard_api::v1::{InitRequest, SetPreemptionRequest, StatusRequest};
+use clap::{Subcommand, ValueEnum};
+use data_encoding::HEXLOWER;
+use serde::Serialize;
 
 use crate::error::Result;
-use crate::session::Session;
+use crate::resources::status::read_status;
+use crate::session::{Session, call, request_id};
 use apply::ApplyArgs;
 use backup::BackupArgs;
 use failover::FailoverCommand;
 use network::ClusterNetworkCommand;
-use preemption::Switch;
 use rotate_ca::RotateCaArgs;
 use rotate_key::{RotateApiKeyArgs, RotateKeyArgs};
 use token::TokenCommand;
@@ -86,9 +89,15 @@ pub(crate) enum ClusterCommand {
     },
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    On,
+    Off,
+}
+
 pub(super) async fn run(session: &mut Session<'_>, command: ClusterCommand) -> Result {
     match command {
-        ClusterCommand::Init => init::run(session).await,
+        ClusterCommand::Init => init(session).await,
         ClusterCommand::Token(command) => token::run(session, command).await,
         ClusterCommand::Join { token, no_wait } => join::run(session, token, no_wait).await,
         ClusterCommand::Apply(args) => apply::run(session, args).await,
@@ -99,6 +108,41 @@ pub(super) async fn run(session: &mut Session<'_>, command: ClusterCommand) -> R
         ClusterCommand::RotateKey(args) => rotate_key::cluster_key(session, args).await,
         ClusterCommand::RotateApiKey(args) => rotate_key::api_key(session, args).await,
         ClusterCommand::Status { digest } => status::run(session, digest).await,
-        ClusterCommand::Preemption { to } => preemption::run(session, to).await,
+        ClusterCommand::Preemption { to } => preemption(session, to).await,
     }
+}
+
+/// The JSON output of `blixard cluster init`.
+#[derive(Debug, Serialize)]
+struct Initialized {
+    /// The SHA-256 fingerprint of the cluster's CA certificate, as 64 hex digits.
+    authority: String,
+    /// The address at which other nodes reach this node.
+    address: String,
+}
+
+async fn init(session: &mut Session<'_>) -> Result {
+    let response = session.cluster().init(call(InitRequest {})).await?.into_inner();
+    let result = Initialized { authority: HEXLOWER.encode(&response.authority), address: response.address };
+    session.print(&result, |out| {
+        writeln!(out, "Other nodes can join at {}.", result.address)?;
+        writeln!(out, "CA fingerprint: {}", result.authority)?;
+        writeln!(out, "Create a join token with `blixard cluster token create`.")
+    })
+}
+
+/// Turns preemption (evicting VMs to free capacity for others) on or off, or shows the setting if `to` is `None`.
+async fn preemption(session: &mut Session<'_>, to: Option<Switch>) -> Result {
+    let on = if let Some(to) = to {
+        let request = SetPreemptionRequest { request_id: request_id()?, on: to == Switch::On };
+        session.placement().set_preemption(call(request)).await?.into_inner().on
+    } else {
+        read_status(session, StatusRequest::default()).await?.preemption.unwrap_or_default()
+    };
+    let text = if on {
+        "preemption is on: VMs with `placement.preempts` may stop VMs of lower priority"
+    } else {
+        "preemption is off"
+    };
+    session.print_line(&serde_json::json!({ "on": on }), text)
 }

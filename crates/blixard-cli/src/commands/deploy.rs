@@ -7,18 +7,19 @@
 //! the daemon it is sent again with the same request ID. After `accepted`, the deployment continues in the background.
 
 pub(super) mod plan;
-mod rehearsal;
 mod selection;
 mod upload;
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_api::missing_input::missing_input_of;
 use blixard_api::position::position_of;
 use blixard_api::reason::{Reason, has_reason};
-use blixard_api::v1::DeployRequest;
+use blixard_api::v1::{self, DeployRequest, OperationStatus};
 use blixard_api::view::{lines, one_line};
 use clap::Args;
+use serde_json::json;
 use tonic::{Code, Status};
 
 use crate::args::time;
@@ -26,6 +27,7 @@ use crate::error::{ErrorKind, Failure, Result};
 use crate::flake::{
     FlakeReference, Input, LockOptions, LockedFlake, local_tree, missing_file_hint, position_text,
 };
+use crate::resources::operation::{Operation, outcome};
 use crate::rollout::progress::RolloutProgress;
 use crate::rollout::stopwatch::Stopwatch;
 use crate::rollout::wait::{self, Deadline};
@@ -125,10 +127,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     let Selected { flake, attributes, configurations } =
         Selected::merge(&args.flakes)?.with_stopped(args.include_stopped)?;
     if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
-        return Err(Failure::refused(
-            "--prune requires the whole flake, but only some of its VMs were selected",
-        )
-        .hint("remove `#NAME` from the flake reference"));
+        let message = "--prune requires the whole flake, but only some of its VMs were selected";
+        return Err(Failure::refused(message).hint("remove `#NAME` from the flake reference"));
     }
     if args.impure {
         let hint = "move the file or value into the flake, or pass it as an input: `--override-input INPUT path:/DIRECTORY`";
@@ -189,13 +189,32 @@ pub(super) async fn run(session: &mut Session<'_>, args: DeployArgs) -> Result {
     if args.rehearse {
         let kind = if is_late { ErrorKind::Unfinished } else { ErrorKind::Interrupted };
         good.ok_or_else(|| Failure::new(kind, "the rehearsal was cancelled before its end"))?;
-        return rehearsal::conclude(session, &progress.rehearsals);
+        return conclude_rehearsal(session, &progress.rehearsals);
     }
     if is_late {
         return wait::timed_out(session, deadline, progress, args.dry_run || args.plan_only).await;
     }
     let Some(good) = good else { return Err(interrupted(&progress)) };
     conclude(session, progress.end(good), args.no_wait).await
+}
+
+fn conclude_rehearsal(session: &mut Session<'_>, rehearsals: &[v1::Operation]) -> Result {
+    let (good, failed): (Vec<_>, Vec<_>) =
+        rehearsals.iter().partition(|rehearsal| rehearsal.status() == OperationStatus::Succeeded);
+    let all: Vec<_> = rehearsals.iter().cloned().map(Operation::from).collect();
+    let json = json!({ "rehearsals": all, "good": failed.is_empty() });
+    let printed = session
+        .print(&json, |out| good.iter().try_for_each(|rehearsal| writeln!(out, "{}", outcome(rehearsal))));
+    if rehearsals.is_empty() {
+        session.reporter.line("no VM has changed, so there is nothing to rehearse");
+    }
+    if failed.is_empty() {
+        return printed;
+    }
+    let reasons: Vec<_> = failed.into_iter().map(outcome).collect();
+    Err(Failure::unfinished(reasons.join("\n")).hint(
+        "nothing was deployed; a rehearsal has no network, so a service that needs another VM fails in it",
+    ))
 }
 
 /// Uploads the flake and deploys it. Uploads each input that the builder reports as missing, and tries again.

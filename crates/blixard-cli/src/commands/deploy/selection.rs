@@ -17,10 +17,8 @@ impl Selected {
         let mut selected = Self { flake: flake.to_owned(), ..Self::default() };
         for reference in references {
             if reference.flake != flake {
-                return Err(usage(format!(
-                    "cannot deploy two flakes at once: {flake} and {}",
-                    reference.flake
-                )));
+                let other = &reference.flake;
+                return Err(usage(format!("cannot deploy two flakes at once: {flake} and {other}")));
             }
             let (names, name) = match &reference.selection {
                 Selection::All if references.len() == 1 => continue,

@@ -110,19 +110,10 @@ struct Upload<'a, 'n> {
     flake: &'a LockedFlake,
 }
 
-/// Whether the builder is still receiving the upload.
-#[derive(PartialEq, Eq)]
-enum Receiver {
-    Open,
-    Closed,
-}
-
 impl Upload<'_, '_> {
-    async fn send(&self, part: Part) -> Receiver {
-        match self.parts.send(UploadRequest { part: Some(part) }).await {
-            Ok(()) => Receiver::Open,
-            Err(_) => Receiver::Closed,
-        }
+    /// Returns whether the builder is still receiving the upload.
+    async fn send(&self, part: Part) -> bool {
+        self.parts.send(UploadRequest { part: Some(part) }).await.is_ok()
     }
 
     async fn nar(&mut self, path: &str) -> Result {
@@ -134,7 +125,7 @@ impl Upload<'_, '_> {
         while let Some(bytes) = dump.next().await? {
             sent += bytes.len() as u64;
             // If the builder rejected the upload, its response has the reason.
-            if self.send(Part::Nar(bytes)).await == Receiver::Closed {
+            if !self.send(Part::Nar(bytes)).await {
                 break;
             }
             self.reporter.status_line(&format!("uploading {path} {} MiB", sent >> 20));
