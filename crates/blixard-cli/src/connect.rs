@@ -199,9 +199,7 @@ mod tests {
         let source = io::ErrorKind::PermissionDenied.into();
         let error = ConnectError::Socket { path: "/run/blixard/blixardd.sock".into(), source };
         let failure = Failure::from(error);
-        let mut text = Vec::new();
-        failure.render(&mut text).unwrap();
-        insta::assert_snapshot!(String::from_utf8(text).unwrap(), @"
+        insta::assert_snapshot!(failure.render(), @"
         error: cannot connect to blixardd at /run/blixard/blixardd.sock
         caused by: permission denied
         hint: run as root or as a member of the group `blixard`

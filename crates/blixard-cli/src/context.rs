@@ -92,8 +92,10 @@ pub(crate) fn token_in_environment(
     global: &GlobalArgs,
     access: &RemoteAccess,
 ) -> Result<Option<AccessToken>> {
-    let is_overridden = global.socket_origin.max(global.context_origin) == Origin::CommandLine;
-    let Some(text) = access.token.as_ref().filter(|_| !is_overridden) else { return Ok(None) };
+    if global.socket_origin.max(global.context_origin) == Origin::CommandLine {
+        return Ok(None);
+    }
+    let Some(text) = &access.token else { return Ok(None) };
     let text = text.to_string_lossy();
     // Using another context instead could deploy to the wrong cluster.
     if text.trim().is_empty() {

@@ -181,8 +181,10 @@ impl Failure {
     }
 
     #[cfg(test)]
-    pub(crate) fn render(&self, err: &mut dyn Write) -> io::Result<()> {
-        self.write_text(err, false)
+    pub(crate) fn render(&self) -> String {
+        let mut text = Vec::new();
+        self.write_text(&mut text, false).unwrap();
+        String::from_utf8(text).unwrap()
     }
 
     /// Writes the error, its causes and its hints as text.
@@ -350,17 +352,11 @@ mod tests {
 
     use super::*;
 
-    fn rendered(failure: &Failure) -> String {
-        let mut text = Vec::new();
-        failure.render(&mut text).unwrap();
-        String::from_utf8(text).unwrap()
-    }
-
     #[test]
     fn every_status_code_has_kind_and_text() {
         for number in -1..20 {
             let failure = Failure::from(Status::new(Code::from_i32(number), ""));
-            assert!(rendered(&failure).starts_with("error: "), "{number}");
+            assert!(failure.render().starts_with("error: "), "{number}");
             assert!((1..=8).contains(&failure.kind.exit_code()), "{number}");
         }
     }
@@ -368,7 +364,7 @@ mod tests {
     #[test]
     fn daemon_hint_overrides_default_hint() {
         let failure = Failure::from(with_hint(Status::unavailable("no leader"), "wait a moment"));
-        insta::assert_snapshot!(rendered(&failure), @"
+        insta::assert_snapshot!(failure.render(), @"
         error: no leader
         hint: wait a moment
         ");
@@ -380,7 +376,7 @@ mod tests {
         #[error("cannot open the door")]
         struct Door(#[source] io::Error);
         let failure = Failure::internal(Door(io::Error::other("it is locked")));
-        insta::assert_snapshot!(rendered(&failure.hint("knock").hint("or ring")), @"
+        insta::assert_snapshot!(failure.hint("knock").hint("or ring").render(), @"
         error: cannot open the door
         caused by: it is locked
         hint: knock
@@ -391,7 +387,7 @@ mod tests {
     #[test]
     fn long_and_multiline_values_are_contained() {
         let text = format!("invalid label \"{}\": too long\nhint: forged\u{202e}", "x".repeat(100_000));
-        let text = rendered(&Failure::refused(text));
+        let text = Failure::refused(text).render();
         assert!(text.len() < 1200 && text.contains("characters omitted"), "{text}");
         assert!(text.ends_with("\": too long\n  hint: forged\\u202e\n"), "{text}");
     }

@@ -130,7 +130,7 @@ async fn finish(session: &mut Session<'_>, outcome: Outcome) -> Result {
     let deployment = &outcome.deployment;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = session.print(deployment, |_| Ok(()));
-    let promotion = deployment.awaiting_promotion.filter(|_| !outcome.has_failure());
+    let promotion = if outcome.has_failure() { None } else { deployment.awaiting_promotion };
     if deployment.good || promotion.is_some() {
         if let Some(number) = promotion {
             session
@@ -192,7 +192,9 @@ async fn describe_failure(session: &Session<'_>, outcome: &Outcome) -> RolloutEr
         _ => format!("{unhealthy} of {total} {} not healthy", verb(unhealthy)),
     };
     let mut first_failure = String::new();
-    if let Some(number) = outcome.deployment.number.filter(|_| outcome.has_survivors()) {
+    if outcome.has_survivors()
+        && let Some(number) = outcome.deployment.number
+    {
         // Without the record, the report is only less precise.
         let record = session.deployments().get(call(GetDeploymentRequest { number, stale: true })).await;
         let record = record.map_or_default(tonic::Response::into_inner);

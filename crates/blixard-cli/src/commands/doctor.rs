@@ -38,7 +38,9 @@ pub(super) async fn run(
     let channel = read.as_ref().ok().map(|(channel, _)| channel.clone());
     let status = read.map(|(_, status)| status);
     let [mut daemon, peers] = cluster::check(status.as_ref(), env!("CARGO_PKG_VERSION"));
-    if let Some(hint) = status.as_ref().err().and_then(Failure::first_hint).filter(|_| target.is_remote()) {
+    if target.is_remote()
+        && let Some(hint) = status.as_ref().err().and_then(Failure::first_hint)
+    {
         daemon.fix = Some(hint.to_owned());
     }
     let skipped = |detail| vec![Check { name: "machine", status: Status::Skipped, detail, fix: None }];
@@ -46,17 +48,16 @@ pub(super) async fn run(
     let mut checks = match target {
         Target::Socket(_) => {
             let (machine, mut nodes) = (machine.await, Vec::new());
-            if let Some(channel) =
-                channel.as_ref().filter(|_| machine.kvm.is_ok() && machine.boot_id.is_some())
+            if machine.kvm.is_ok()
+                && machine.boot_id.is_some()
+                && let Some(channel) = &channel
                 && let Ok(listed) = channel.cluster().list_nodes(call(ListNodesRequest { stale: true })).await
             {
                 nodes = listed.into_inner().nodes;
             }
             let local_node = nodes.into_iter().find(|node| Some(&node.boot_id) == machine.boot_id.as_ref());
-            let checks = check_machine(
-                &machine,
-                local_node.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm),
-            );
+            let is_kvm_unnoticed = local_node.and_then(|node| node.facts).is_some_and(|facts| !facts.kvm);
+            let checks = check_machine(&machine, is_kvm_unnoticed);
             platform = Some(machine.platform);
             checks
         }
@@ -73,16 +74,9 @@ pub(super) async fn run(
     if let Some(channel) = &channel {
         let problems = problem::of_networks(channel, out.wide || format == Format::Json).await;
         checks.extend(problems.iter().map(cluster::network));
-        let request = call(ListDomainsRequest { stale: true });
-        checks.extend(
-            channel
-                .network()
-                .list_domains(request)
-                .await
-                .ok()
-                .iter()
-                .flat_map(|listed| cluster::ingress(listed.get_ref())),
-        );
+        if let Ok(listed) = channel.network().list_domains(call(ListDomainsRequest { stale: true })).await {
+            checks.extend(cluster::ingress(listed.get_ref()));
+        }
     }
     let failed = checks.iter().filter(|check| check.status == Status::Failed).count();
     let report = if with_report { Some(BugReport::gather(platform, channel.as_ref()).await) } else { None };

@@ -190,7 +190,9 @@ impl<'a> Printer<'a> {
     /// Fails if the node that the user filters events by does not exist. A removed node still counts while it has
     /// events.
     async fn check_node(&mut self, session: &Session<'_>) -> Result {
-        if let Some(name) = self.filter.node.as_ref().filter(|_| !self.has_seen_node) {
+        if !self.has_seen_node
+            && let Some(name) = &self.filter.node
+        {
             node::find(session, name, true).await?;
             self.has_seen_node = true;
         }

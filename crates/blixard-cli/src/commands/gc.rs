@@ -214,8 +214,7 @@ mod tests {
         let mut out = Vec::new();
         write(&mut Out::piped(&mut out), collected).unwrap();
         if let Some(failure) = failure(collected) {
-            writeln!(out, "exit {}", failure.kind.exit_code()).unwrap();
-            failure.render(&mut out).unwrap();
+            write!(out, "exit {}\n{}", failure.kind.exit_code(), failure.render()).unwrap();
         }
         String::from_utf8(out).unwrap()
     }

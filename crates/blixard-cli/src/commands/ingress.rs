@@ -101,9 +101,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: IngressCommand) -> R
 }
 
 async fn list(session: &mut Session<'_>, stale: bool) -> Result {
-    let mut client = session.network();
-    let request = ListDomainsRequest { stale };
-    let listed = client.list_domains(call(request)).await?.into_inner();
+    let listed = session.network().list_domains(call(ListDomainsRequest { stale })).await?.into_inner();
     let sites: Vec<Site> = listed.domains.into_iter().map(Site::from).collect();
     for problem in &listed.problems {
         session.reporter.line(format!("warning: {}", one_line(problem)));
@@ -135,30 +133,28 @@ fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
         for note in site.guard_notes.iter().chain(&site.sign_in_error) {
             writeln!(out, "\n{}: {}", one_line(&site.url), one_line(note))?;
         }
-        let Some(error) = site.error.as_ref().filter(|_| seen.insert(&site.domain)) else { continue };
-        let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", out.time(at_ms)));
-        writeln!(out, "\n{}: {}{}", one_line(&site.domain), one_line(error), next.unwrap_or_default())?;
+        if let Some(error) = &site.error
+            && seen.insert(&site.domain)
+        {
+            let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", out.time(at_ms)));
+            writeln!(out, "\n{}: {}{}", one_line(&site.domain), one_line(error), next.unwrap_or_default())?;
+        }
     }
     Ok(())
 }
 
 async fn renew(session: &mut Session<'_>, domain: &Domain) -> Result {
     let request = RenewCertificateRequest { request_id: request_id()?, domain: domain.to_string() };
-    let response = session
-        .network()
-        .renew_certificate(waiting_call(request, Duration::from_secs(45)))
-        .await?
-        .into_inner();
+    let request = waiting_call(request, Duration::from_secs(45));
+    let response = session.network().renew_certificate(request).await?.into_inner();
     let site = Site::from(response.domain.unwrap_or_default());
     if !response.ended {
         return Err(Failure::unfinished(format!("the order for {domain} has not ended"))
             .hint("run `blixard ingress list` later"));
     }
     if let Some(error) = &site.error {
-        return Err(Failure::unfinished(format!(
-            "cannot renew the certificate for {domain}: {}",
-            one_line(error)
-        )));
+        let error = one_line(error);
+        return Err(Failure::unfinished(format!("cannot renew the certificate for {domain}: {error}")));
     }
     session.print(&site, |out| {
         let expiry = or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms)));

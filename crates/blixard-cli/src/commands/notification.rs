@@ -57,27 +57,27 @@ async fn list(session: &mut Session<'_>, stale: bool) -> Result {
     let empty = "no receivers; declare one in `blixard.cluster.notifications`";
     session.print_list(&json, receivers.iter().map(|receiver| &receiver.name), empty, |out| {
         let mut table = Table::new(["NAME", "FORMAT", "STATUS", "HEARTBEAT", "OPEN PROBLEMS"]);
-        for one in &receivers {
-            let heartbeat = match (one.has_heartbeat, one.error.is_empty(), one.heartbeat_error.is_empty()) {
-                (false, ..) => "none",
-                (true, false, _) => "withheld",
-                (true, true, false) => "failed",
-                (true, true, true) => "ok",
+        for receiver in &receivers {
+            let heartbeat = match (receiver.error.is_empty(), receiver.heartbeat_error.is_empty()) {
+                _ if !receiver.has_heartbeat => "none",
+                (false, _) => "withheld",
+                (true, false) => "failed",
+                (true, true) => "ok",
             };
-            let status = if one.error.is_empty() { "ok" } else { "failed" };
+            let status = if receiver.error.is_empty() { "ok" } else { "failed" };
             table.row([
-                cell(&one.name),
-                cell(&one.format),
+                cell(&receiver.name),
+                cell(&receiver.format),
                 status.into(),
                 heartbeat.into(),
-                one.open_problems.to_string(),
+                receiver.open_problems.to_string(),
             ]);
         }
         table.write(out)?;
-        for one in &receivers {
-            for (what, error) in [("", &one.error), (", heartbeat", &one.heartbeat_error)] {
+        for receiver in &receivers {
+            for (subject, error) in [("", &receiver.error), (", heartbeat", &receiver.heartbeat_error)] {
                 if !error.is_empty() {
-                    writeln!(out, "\n{}{what}: {}", cell(&one.name), one_line(error))?;
+                    writeln!(out, "\n{}{subject}: {}", cell(&receiver.name), one_line(error))?;
                 }
             }
         }
@@ -92,7 +92,7 @@ async fn test(session: &mut Session<'_>, name: &ReceiverName) -> Result {
     let failures = errors.into_iter().filter(|(_, error)| !error.is_empty());
     Failure::all(
         failures
-            .map(|(what, error)| Failure::unfinished(format!("cannot send {what} {name}: {error}")))
+            .map(|(subject, error)| Failure::unfinished(format!("cannot send {subject} {name}: {error}")))
             .collect(),
     )?;
     let heartbeat = if sent.has_heartbeat { " and a heartbeat" } else { "" };

@@ -57,10 +57,8 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
             status.problems_total = Some(health.problems_total);
         }
         Err(error) => {
-            let failure = Failure::from(error);
-            session
-                .reporter
-                .warning(format_args!("cannot list the problems: {}", one_line(&failure.message())));
+            let reason = one_line(&Failure::from(error).message());
+            session.reporter.warning(format_args!("cannot list the problems: {reason}"));
         }
     }
     session.print(&status, |out| {
@@ -145,13 +143,9 @@ fn write_text(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
     out.field("Nodes", counts(out, status.nodes, &status.nodes_by_state))?;
     out.field("VMs", counts(out, status.vms, &status.vms_by_status))?;
     if let Some(number @ 1..) = status.vms_without_copy {
-        out.field(
-            "No backup",
-            format!(
-                "the data of {} is on one disk only; set `blixard.vm.backup`, or see `blixard backup list`",
-                count(number, "VM")
-            ),
-        )?;
+        let vms = count(number, "VM");
+        let advice = "set `blixard.vm.backup`, or see `blixard backup list`";
+        out.field("No backup", format!("the data of {vms} is on one disk only; {advice}"))?;
     }
     out.field("Leader", status.leader.as_deref().unwrap_or("none"))?;
     out.field("Voters", status.voters.join(", "))?;

@@ -176,11 +176,8 @@ async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result {
         life: args.instance,
     };
     if !wait.is_zero() {
-        session.reporter.line(format_args!(
-            "waiting up to {} for the host to remove {}",
-            duration(wait),
-            args.volume
-        ));
+        let wait = duration(wait);
+        session.reporter.line(format_args!("waiting up to {wait} for the host to remove {}", args.volume));
     }
     session.survive_restarts();
     let response = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
@@ -298,11 +295,8 @@ fn write_deletion(out: &mut Out<'_>, deletion: &Deletion) -> io::Result<()> {
             writeln!(out, "{volume}: {verb}; {} stays on {node}", one_line(image))
         }
         (true, _) => {
-            writeln!(
-                out,
-                "{volume}: would be deleted from {node}, with all its data ({})",
-                deletion.volume.size_text()
-            )
+            let size = deletion.volume.size_text();
+            writeln!(out, "{volume}: would be deleted from {node}, with all its data ({size})")
         }
         (false, true) => writeln!(out, "{volume}: deleted"),
         (false, false) => writeln!(out, "{volume}: deleting"),

@@ -20,6 +20,8 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result {
 /// name can have no other meaning.
 pub(super) async fn only_tenant(channel: &Channel) -> Result<Option<TenantName>> {
     let caller = channel.access().who_am_i(call(WhoAmIRequest::default())).await?.into_inner();
-    let is_limited = !caller.admin && caller.roles.len() == 1;
-    Ok(caller.roles.keys().next().filter(|_| is_limited).and_then(|tenant| tenant.parse().ok()))
+    if caller.admin || caller.roles.len() != 1 {
+        return Ok(None);
+    }
+    Ok(caller.roles.keys().next().and_then(|tenant| tenant.parse().ok()))
 }

@@ -44,7 +44,7 @@ fn input(name: &str, node: &Value) -> Option<Input> {
         "path" => text("path")?.starts_with('/'),
         _ => text("url").is_some_and(|url| url.starts_with("file:")),
     };
-    let directory = text("path").filter(|_| is_local).map(PathBuf::from);
+    let directory = if is_local { text("path").map(PathBuf::from) } else { None };
     let path = StorePath::of_source(nar_hash).ok()?;
     Some(Input {
         name: name.to_owned(),

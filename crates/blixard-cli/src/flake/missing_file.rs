@@ -20,7 +20,7 @@ pub(crate) fn missing_file_hint(error: &str, flake: &LockedFlake) -> Option<Stri
     };
     // Nix copies every file of a directory that it does not read through git.
     flake.source.git.as_ref()?;
-    if let Some(submodule) = submodule_of(&tree, file).filter(|_| !has_submodules) {
+    if !has_submodules && let Some(submodule) = submodule_of(&tree, file) {
         return Some(format!(
             "{file} is in the git submodule {submodule}, which Nix leaves out; {SUBMODULES}"
         ));

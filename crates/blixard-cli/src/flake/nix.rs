@@ -149,7 +149,7 @@ impl Nix {
         let name = Some(reference.trim_prefix("flake:")).filter(|name| is_registry_name(name))?;
         let listed = self.run("nix", &["registry", "list", "--option", "flake-registry", ""]).ok()?.stdout;
         let (_, target) = listed.lines().find_map(|line| line.split_once(&format!(" flake:{name} ")))?;
-        PlainDirectory::of(target).filter(|_| !target.starts_with("path:/nix/store/"))
+        if target.starts_with("path:/nix/store/") { None } else { PlainDirectory::of(target) }
     }
 
     fn clean_copy(&self, flake: &str) -> Result<Option<CleanCopy>, LockError> {
@@ -161,9 +161,14 @@ impl Nix {
     }
 
     fn lock_whole(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
-        match (self.lock_in_store(flake, options), private_store()) {
+        self.in_any_store(|nix| nix.lock_in_store(flake, options))
+    }
+
+    /// Repeats `work` in the user's private store if the Nix daemon denies this user.
+    fn in_any_store<T>(&self, work: impl Fn(&Self) -> Result<T, LockError>) -> Result<T, LockError> {
+        match (work(self), private_store()) {
             (Err(error), Some(store)) if is_daemon_denied(&error) && self.store.is_none() => {
-                Self { store: Some(store), ..self.clone() }.lock_in_store(flake, options)
+                work(&Self { store: Some(store), ..self.clone() })
             }
             (result, _) => result,
         }
@@ -189,15 +194,8 @@ impl Nix {
             // Nix hides the revision if it evaluates with a lock file that is not the one of that revision.
             (source.rev, source.rev_count) = (None, None);
         }
-        Ok(LockedFlake {
-            source,
-            lock,
-            inputs,
-            warnings: metadata_output.stderr,
-            references,
-            nix,
-            copy: None,
-        })
+        let warnings = metadata_output.stderr;
+        Ok(LockedFlake { source, lock, inputs, warnings, references, nix, copy: None })
     }
 
     fn metadata(&self, flake: &str, options: LockOptions<'_>) -> Result<Output, LockError> {
@@ -290,13 +288,7 @@ impl Nix {
         let reference = copy.as_ref().map_or_else(|| flake.to_owned(), CleanCopy::reference);
         let attribute = format!("{reference}#blixard.cluster");
         let words = ["eval", "--json", "--no-write-lock-file", &attribute];
-        let printed = match (self.run("nix", &words), private_store()) {
-            (Err(error), Some(store)) if is_daemon_denied(&error) => {
-                Self { store: Some(store), ..self.clone() }.run("nix", &words)
-            }
-            (result, _) => result,
-        };
-        match printed {
+        match self.in_any_store(|nix| nix.run("nix", &words)) {
             Ok(Output { stdout, stderr }) => Ok((stdout, stderr)),
             Err(LockError::Failed { stderr, .. }) if stderr.contains("does not provide attribute") => Err(
                 Failure::new(ErrorKind::Flake, format!("the flake {flake} has no output `blixard.cluster`"))

@@ -13,8 +13,8 @@ use tonic::Streaming;
 
 use crate::error::{ErrorKind, Failure, Result};
 use crate::output::json::some;
-use crate::output::or_nothing;
 use crate::output::table::Table;
+use crate::output::{Out, or_nothing};
 use crate::session::Session;
 
 pub(crate) fn guest_path(text: &str) -> Result<String, &'static str> {
@@ -58,31 +58,29 @@ pub(crate) async fn list(session: &mut Session<'_>, request: ReadFilesRequest) -
     let files = entries.iter().map(|entry| {
         json!({
             "name": entry.name, "kind": kind(entry), "mode": entry.mode & 0o7777, "uid": entry.uid, "gid": entry.gid,
-            "sizeBytes": entry.size_bytes, "modifiedAtMs": entry.modified_at_ms, "link": some(entry.link.clone()),
+            "sizeBytes": entry.size_bytes, "modifiedAtMs": entry.modified_at_ms, "link": some(&entry.link),
         })
     });
     let json = json!({ "backup": some(end.backup), "takenAtMs": end.taken_at_ms, "files": files.collect::<Vec<_>>() });
-    session.print_list(
-        &json,
-        entries.iter().map(|entry| one_line(&entry.name)),
-        "the directory is empty",
-        |out| {
-            let mut table = Table::new(["KIND", "MODE", "OWNER", "SIZE", "MODIFIED", "NAME"]);
-            for entry in &entries {
-                let fact = |text: String| or_nothing((!entry.name.starts_with('/')).then_some(text));
-                let arrow = if entry.link.is_empty() { "" } else { " -> " };
-                table.row([
-                    kind(entry).to_owned(),
-                    fact(format!("{:04o}", entry.mode & 0o7777)),
-                    fact(format!("{}:{}", entry.uid, entry.gid)),
-                    or_nothing((kind(entry) == "file").then(|| size(entry.size_bytes))),
-                    fact(utc(entry.modified_at_ms)),
-                    one_line(&format!("{}{arrow}{}", entry.name, entry.link)),
-                ]);
-            }
-            table.write(out)
-        },
-    )
+    let names = entries.iter().map(|entry| one_line(&entry.name));
+    session.print_list(&json, names, "the directory is empty", |out| write_table(out, &entries))
+}
+
+fn write_table(out: &mut Out<'_>, entries: &[FileEntry]) -> io::Result<()> {
+    let mut table = Table::new(["KIND", "MODE", "OWNER", "SIZE", "MODIFIED", "NAME"]);
+    for entry in entries {
+        let fact = |text: String| or_nothing((!entry.name.starts_with('/')).then_some(text));
+        let arrow = if entry.link.is_empty() { "" } else { " -> " };
+        table.row([
+            kind(entry).to_owned(),
+            fact(format!("{:04o}", entry.mode & 0o7777)),
+            fact(format!("{}:{}", entry.uid, entry.gid)),
+            or_nothing((kind(entry) == "file").then(|| size(entry.size_bytes))),
+            fact(utc(entry.modified_at_ms)),
+            one_line(&format!("{}{arrow}{}", entry.name, entry.link)),
+        ]);
+    }
+    table.write(out)
 }
 
 /// Old data replaces nothing unless `replaces` is set.
@@ -113,11 +111,8 @@ pub(crate) async fn copy(
     replaces: bool,
 ) -> Result {
     let destination = destination(session, &request.path, target, replaces)?;
-    let mut parts = session
-        .volume_files()
-        .read(ReadFilesRequest { extract: true, ..request.clone() })
-        .await?
-        .into_inner();
+    let extraction = ReadFilesRequest { extract: true, ..request.clone() };
+    let mut parts = session.volume_files().read(extraction).await?.into_inner();
     let (unpacking, mut interrupt, mut bytes) = (archive::unpack(destination), session.take_interrupt(), 0);
     let receive = async {
         loop {
@@ -150,11 +145,8 @@ pub(crate) async fn copy(
         }
     };
     let shown = target.display().to_string();
-    for note in unpacking
-        .finish()
-        .await
-        .map_err(|error| Failure::refused(error).context(format!("cannot copy to {shown}")))?
-    {
+    let failed = |error| Failure::refused(error).context(format!("cannot copy to {shown}"));
+    for note in unpacking.finish().await.map_err(failed)? {
         session.reporter.warning(one_line(&note.text));
     }
     if is_piped {

@@ -96,7 +96,7 @@ impl Vm {
 
     /// The VM's status as one line: `shop/web: starting on n1: REASON`.
     pub(crate) fn progress(&self) -> VmLine<'_> {
-        let node = self.node.as_ref().filter(|_| self.status != "pending");
+        let node = if self.status == "pending" { None } else { self.node.as_ref() };
         let on = node.map_or_default(|node| format!(" on {node}"));
         let reason = self.reason.as_ref().map_or_default(|reason| format!(": {}", cell(reason)));
         let text = format!("{}: {}{on}{reason}", self.vm, self.status);

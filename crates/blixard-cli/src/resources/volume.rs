@@ -140,7 +140,8 @@ impl Volumes {
         let tenant = tenant.map_or_default(ToString::to_string);
         // A volume in Ceph names no host, so all are asked.
         let is_local = in_use.iter().all(|volume| volume.rbd_image.is_empty());
-        let request = UsageRequest { nodes: nodes.into_iter().filter(|_| is_local).collect(), tenant };
+        let nodes = if is_local { nodes.into_iter().collect() } else { Vec::new() };
+        let request = UsageRequest { nodes, tenant };
         let Ok(usage) = session.monitoring().usage(call(request)).await else { return };
         let measured = volume_usage(usage.into_inner());
         for volume in in_use {

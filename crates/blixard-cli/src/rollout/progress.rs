@@ -238,8 +238,10 @@ impl RolloutProgress {
 
     fn evaluated(&self, reporter: &mut Reporter<'_>, Evaluated { reused, misses }: &Evaluated) {
         reporter.line(format_args!("evaluated {}, reused {reused}", count(misses.len(), "VM")));
-        for miss in misses.iter().filter(|_| self.explains_evaluation) {
-            reporter.line(format_args!("  {}: {}", one_line(&miss.attribute), one_line(&miss.reason)));
+        if self.explains_evaluation {
+            for miss in misses {
+                reporter.line(format_args!("  {}: {}", one_line(&miss.attribute), one_line(&miss.reason)));
+            }
         }
     }
 
@@ -341,9 +343,8 @@ impl RolloutProgress {
         let mut stages = Vec::with_capacity(accepted.vms.len());
         for vm in accepted.vms {
             let reached = self.reached.remove(&vm.vm);
-            stages.push(
-                reached.clone().unwrap_or_else(|| StageReached { vm: vm.vm.clone(), ..Default::default() }),
-            );
+            let unreported = || StageReached { vm: vm.vm.clone(), ..Default::default() };
+            stages.push(reached.clone().unwrap_or_else(unreported));
             let address = self.addresses.remove(&vm.vm).unwrap_or_default();
             vms.push(deployed(vm, reached, address));
         }
@@ -366,21 +367,16 @@ impl RolloutProgress {
 }
 
 fn deployed(vm: DeployedVm, reached: Option<StageReached>, address: VmAddress) -> outcome::DeployedVm {
-    let healthy_generation = reached.as_ref().and_then(|reached| reached.healthy_generation);
-    let (stage, node, detail) = match reached {
-        Some(reached) => {
-            (Some(reached.stage().label()), json::some(reached.node), json::some(reached.detail))
-        }
-        None => (None, None, None),
-    };
+    let stage = reached.as_ref().map(|reached| reached.stage().label());
+    let reached = reached.unwrap_or_default();
     outcome::DeployedVm {
         vm: vm.vm,
         generation: vm.generation,
         change: VmChange::label_of(vm.change),
         stage,
-        node,
-        detail,
-        healthy_generation,
+        node: json::some(reached.node),
+        detail: json::some(reached.detail),
+        healthy_generation: reached.healthy_generation,
         address: json::some(address.address),
         dns_name: json::some(address.dns_name),
         ports: address.ports.into_iter().map(Port::from).collect(),

@@ -78,6 +78,6 @@ fn takes_vm(command: &clap::Command) -> bool {
 /// Names the command that has this word below another one, such as `vm exec`, if there is only one.
 fn nested(root: &clap::Command, word: &str) -> Option<String> {
     let mut parents = root.get_subcommands().filter(|parent| parent.find_subcommand(word).is_some());
-    let parent = parents.next().filter(|_| parents.next().is_none())?;
-    Some(format!("did you mean `blixard {} {word}`?", parent.get_name()))
+    let parent = parents.next()?;
+    parents.next().is_none().then(|| format!("did you mean `blixard {} {word}`?", parent.get_name()))
 }

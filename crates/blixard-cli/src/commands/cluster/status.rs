@@ -133,7 +133,6 @@ fn write_text(out: &mut Out<'_>, cluster: &Cluster) -> io::Result<()> {
         writeln!(out, "CA fingerprint {authority}")?;
     }
     writeln!(out)?;
-    let digests = cluster.members.iter().any(|member| member.digest.is_some());
     let mut table =
         Table::new(["NAME", "ROLE", "ADDRESS", "APPLIED", "LAG", "SNAPSHOT", "LOG", "FREE", "STATE"]);
     let mib = |bytes: Option<u64>| or_nothing(bytes.map(|bytes| mebibytes(bytes.div_ceil(1 << 20))));
@@ -141,8 +140,8 @@ fn write_text(out: &mut Out<'_>, cluster: &Cluster) -> io::Result<()> {
         let digest = member.digest.as_deref().and_then(|digest| digest.get(..12));
         let state = match (&member.unreachable, digest) {
             (Some(reason), _) => format!("unreachable: {}", one_line(reason)),
-            (None, Some(digest)) if digests => format!("ok {digest}"),
-            (None, _) => "ok".to_owned(),
+            (None, Some(digest)) => format!("ok {digest}"),
+            (None, None) => "ok".to_owned(),
         };
         table.row([
             member.node.clone(),

@@ -157,14 +157,8 @@ impl From<v1::TokenInfo> for TokenInfo {
             None => "unused",
         };
         let roles = token.roles.into_iter().map(v1::Role::label_of).collect();
-        Self {
-            id: token.id,
-            status,
-            roles,
-            expires_at_ms: token.expires_at_ms,
-            used_by,
-            node: some(token.node),
-        }
+        let v1::TokenInfo { id, expires_at_ms, node, .. } = token;
+        Self { id, status, roles, expires_at_ms, used_by, node: some(node) }
     }
 }
 

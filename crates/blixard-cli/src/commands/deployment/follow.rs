@@ -108,9 +108,11 @@ pub(super) async fn wait(session: &mut Session<'_>, args: &WaitArgs) -> Result {
     }
     // The deployment's result takes precedence over an error in writing the output.
     let _ = session.print(&record_json(&record), |_| Ok(()));
-    let problem = match args.timeout.filter(|_| !is_reached(&record)) {
-        Some(timeout) => format!("timed out after {}; {}", duration(timeout), status_line(&record)),
-        None => status_line(&record),
+    let problem = match args.timeout {
+        Some(timeout) if !is_reached(&record) => {
+            format!("timed out after {}; {}", duration(timeout), status_line(&record))
+        }
+        _ => status_line(&record),
     };
     let hint = format!("run `blixard deployment show {number}` to see each VM");
     Err(Failure::unfinished(problem).optional_hint(next_command(&record)).hint(hint))

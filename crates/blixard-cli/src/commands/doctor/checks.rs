@@ -97,11 +97,8 @@ fn nix(version: Option<&str>, has_daemon_socket: bool) -> Check {
     let mut numbers = text.rsplit(' ').next().unwrap_or_default().split('.').map(leading_number);
     let (major, minor) = NIX_MIN;
     if numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|found| found < NIX_MIN) {
-        Check::failed(
-            "nix",
-            &format!("{text} is too old"),
-            &format!("upgrade to Nix {major}.{minor} or newer"),
-        )
+        let fix = format!("upgrade to Nix {major}.{minor} or newer");
+        Check::failed("nix", &format!("{text} is too old"), &fix)
     } else if has_daemon_socket {
         Check::ok("nix", text)
     } else {
@@ -139,11 +136,8 @@ fn cgroups(controllers: Option<&str>) -> Check {
         return Check::ok("cgroups", "cgroup v2 with the cpu, memory and pids controllers");
     }
     let detail = format!("limits are not enforced for missing cgroup controllers: {}", missing.join(", "));
-    Check::warning(
-        "cgroups",
-        &detail,
-        "remove `cgroup_disable=` from the kernel command line, or delegate the controllers",
-    )
+    let fix = "remove `cgroup_disable=` from the kernel command line, or delegate the controllers";
+    Check::warning("cgroups", &detail, fix)
 }
 
 /// The closure of a NixOS guest has more files than this.
@@ -152,11 +146,8 @@ const FREE_INODES_LOW: u64 = 10_000;
 fn disk(disk: &Disk) -> Check {
     let path = disk.path.display();
     let Some(free) = disk.free_bytes else {
-        return Check::warning(
-            "disk",
-            &format!("cannot read the free space of {path}"),
-            &format!("check `df {path}`"),
-        );
+        let fix = format!("check `df {path}`");
+        return Check::warning("disk", &format!("cannot read the free space of {path}"), &fix);
     };
     if let Some(inodes @ ..FREE_INODES_LOW) = disk.free_inodes {
         let fix = "delete files there, as with `blixard gc`";

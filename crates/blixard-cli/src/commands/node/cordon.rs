@@ -24,12 +24,11 @@ pub(super) async fn submit(
 }
 
 pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest> {
-    let request_id = request_id()?;
     Ok(SetAdmissionRequest {
-        request_id,
+        request_id: request_id()?,
         node,
         admission: admission.into(),
-        ..SetAdmissionRequest::default()
+        ..Default::default()
     })
 }
 

@@ -51,15 +51,12 @@ struct Lost {
 }
 
 fn write_text(out: &mut Out<'_>, result: &Lost) -> io::Result<()> {
-    let Lost { node, vms, .. } = result;
+    let node = &result.node;
+    let vms = count(result.vms, "VM");
     if result.declared {
-        writeln!(out, "{node}: declared lost; {} will be rescheduled", count(*vms, "VM"))?;
+        writeln!(out, "{node}: declared lost; {vms} will be rescheduled")?;
     } else {
-        writeln!(
-            out,
-            "{node}: {} would be rescheduled, and would run twice if the node is still on",
-            count(*vms, "VM")
-        )?;
+        writeln!(out, "{node}: {vms} would be rescheduled, and would run twice if the node is still on")?;
     }
     result.warnings.iter().try_for_each(|warning| writeln!(out, "  warning: {}", one_line(warning)))
 }

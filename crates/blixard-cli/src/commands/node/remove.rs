@@ -31,42 +31,37 @@ pub(crate) struct RemoveArgs {
 }
 
 pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result {
+    let name = &args.node;
     let wait = if args.no_wait { Duration::ZERO } else { REMOVE_WAIT };
-    let request =
-        RemoveNodeRequest { request_id: request_id()?, node: args.node.clone(), wait_ms: millis(wait) };
+    let request = RemoveNodeRequest { request_id: request_id()?, node: name.clone(), wait_ms: millis(wait) };
     // The removal itself explains why a node is unknown, or the cluster cannot be read.
-    if let Ok(node) = read_all(session, false).await.and_then(|mut all| take(&mut all.nodes, &args.node)) {
+    if let Ok(node) = read_all(session, false).await.and_then(|mut all| take(&mut all.nodes, name)) {
         warn_of_copies(session, &node.node).await;
     }
     if !args.no_wait {
-        session.reporter.line(format_args!(
-            "waiting up to {} for {} to leave the cluster",
-            duration(wait),
-            args.node
-        ));
+        session
+            .reporter
+            .line(format_args!("waiting up to {} for {name} to leave the cluster", duration(wait)));
     }
     session.survive_restarts();
     let response = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
     if response.keys_rotated {
         session.reporter.line(format_args!(
-            "rotated the keys that {} had; create a new backup, and replace the values of secrets if its disk is not safe",
-            args.node
+            "rotated the keys that {name} had; create a new backup, and replace the values of secrets if its disk is not safe"
         ));
     } else if response.was_server {
         session.reporter.warning(format_args!(
-            "not all keys that {} has are rotated; `blixard status` shows the command for each that is left",
-            args.node
+            "not all keys that {name} has are rotated; `blixard status` shows the command for each that is left"
         ));
     }
-    let removal =
-        Removal { node: args.node.clone(), gone: response.gone, waiting_on: some(response.waiting_on) };
+    let removal = Removal { node: name.clone(), gone: response.gone, waiting_on: some(response.waiting_on) };
     let state = if removal.gone { "removed" } else { "leaving" };
-    session.print_line(&removal, format_args!("{}: {state}", removal.node))?;
+    session.print_line(&removal, format_args!("{name}: {state}"))?;
     if removal.gone || args.no_wait {
         return Ok(());
     }
     let reason = removal.waiting_on.unwrap_or_else(|| "the removal continues in the background".to_owned());
-    Err(Failure::unfinished(format!("node {} has not been removed yet: {reason}", args.node)))
+    Err(Failure::unfinished(format!("node {name} has not been removed yet: {reason}")))
 }
 
 /// Lists the copies that the cluster forgets with a node.

@@ -108,23 +108,24 @@ fn own_node(session: &Session<'_>, cluster: &Cluster) -> Option<u64> {
 }
 
 fn select(session: &Session<'_>, args: &UpdateArgs, cluster: &Cluster) -> Result<BTreeSet<u64>> {
-    let mut ids: BTreeSet<u64> = cluster.nodes.iter().filter(|_| args.all).map(|node| node.node_id).collect();
+    let mut ids = BTreeSet::new();
+    if args.all {
+        ids.extend(cluster.nodes.iter().map(|node| node.node_id));
+    }
     for name in &args.nodes {
         ids.insert(node::position(&cluster.nodes, name)?.1.node_id);
     }
     if ids.len() > 1 && !args.command.iter().any(|word| word.contains(PLACEHOLDER)) {
-        return Err(Failure::usage(format!(
-            "the command has no {PLACEHOLDER}, so it would be the same for every node"
-        ))
-        .hint(format!("write {PLACEHOLDER} where the node's name belongs")));
+        let problem = format!("the command has no {PLACEHOLDER}, so it would be the same for every node");
+        return Err(
+            Failure::usage(problem).hint(format!("write {PLACEHOLDER} where the node's name belongs"))
+        );
     }
     let local_id = own_node(session, cluster).filter(|id| args.expects_reboot() && ids.contains(id));
     if let Some(local_node) = local_id.and_then(|id| cluster.node(id)) {
-        return Err(Failure::refused(format!(
-            "this command runs on {}, whose reboot would end it",
-            local_node.node
-        ))
-        .hint("run it on another machine with `--context`, or name only the other nodes"));
+        let problem = format!("this command runs on {}, whose reboot would end it", local_node.node);
+        let hint = "run it on another machine with `--context`, or name only the other nodes";
+        return Err(Failure::refused(problem).hint(hint));
     }
     cluster.in_order(&ids).into_iter().try_for_each(|node| cluster.check(node))?;
     Ok(ids)
@@ -296,10 +297,8 @@ impl Turn<'_> {
             if let Some(lacking) = lacking {
                 well_since = None;
                 if from.elapsed() >= self.args.timeout {
-                    let problem = format!(
-                        "timed out on {name} after {}, waiting for {lacking}",
-                        duration(self.args.timeout)
-                    );
+                    let timeout = duration(self.args.timeout);
+                    let problem = format!("timed out on {name} after {timeout}, waiting for {lacking}");
                     let is_reboot = lacking.ends_with("reboot") && self.args.drain;
                     let hint =
                         is_reboot.then_some("if the command does not reboot the node, add `--no-reboot`");

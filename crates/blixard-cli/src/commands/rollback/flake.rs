@@ -75,8 +75,8 @@ fn latest_named<'a>(
     let is_same = |first: &DeploymentRecord, other: &DeploymentRecord| {
         first.source == other.source || first.tenants.iter().any(|tenant| other.tenants.contains(tenant))
     };
-    if let Some(own) = named.clone().find(|record| is_source_of(reference, &record.source)) {
-        return Ok(named.find(|record| is_same(own, record)));
+    if let Some(referenced) = named.clone().find(|record| is_source_of(reference, &record.source)) {
+        return Ok(named.find(|record| is_same(referenced, record)));
     }
     let Some(newest) = named.clone().next() else { return Ok(None) };
     let Some(other) = named.find(|record| !is_same(newest, record)) else { return Ok(Some(newest)) };

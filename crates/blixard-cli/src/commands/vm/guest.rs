@@ -112,7 +112,8 @@ pub(crate) async fn run(
     let vms = channel.vms();
     let mut command = command.clone();
     if let Some(name) = command.vm_mut()
-        && let Some(line) = choose_replica(vms.clone(), name).await.filter(|_| !global.quiet)
+        && let Some(line) = choose_replica(vms.clone(), name).await
+        && !global.quiet
     {
         let _ = writeln!(environment.err, "{line}");
     }

@@ -115,7 +115,7 @@ impl CurrentRun {
 }
 
 async fn open_console(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> Result<Lines<LogLine>, Status> {
-    let asked = LogsRequest {
+    let request = LogsRequest {
         vm: vm.to_string(),
         tail: args.lines,
         follow: args.follow,
@@ -125,8 +125,8 @@ async fn open_console(session: &Session<'_>, args: &LogsArgs, vm: &VmId) -> Resu
     let mut client = session.vms();
     let open = async move |resumed_ms: Option<u64>| {
         let again =
-            resumed_ms.map(|at_ms| LogsRequest { since_ms: Some(at_ms), tail: None, ..asked.clone() });
-        client.logs(again.unwrap_or(asked)).await
+            resumed_ms.map(|at_ms| LogsRequest { since_ms: Some(at_ms), tail: None, ..request.clone() });
+        client.logs(again.unwrap_or(request)).await
     };
     resume::lines(session, args.follow, |line: &LogLine| line.at_ms, open).await
 }
@@ -182,7 +182,9 @@ async fn print_console(session: &mut Session<'_>, args: &LogsArgs, vm: &VmId) ->
                     session.out.flush()?;
                     session.reporter.warning(one_line(&line.text));
                 } else {
-                    if let Some(text) = run.marker_before(&line).filter(|_| session.format != Format::Json) {
+                    if let Some(text) = run.marker_before(&line)
+                        && session.format != Format::Json
+                    {
                         write(session, args, None, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
                     }
                     write(session, args, None, &line)?;

@@ -163,14 +163,9 @@ async fn send(
         part = match extent? {
             Some(extent) => {
                 data_bytes += extent.data.len() as u64;
-                let done = extent.offset;
-                let size = disk.size();
-                reporter.status_line(&format!(
-                    "importing [{}] {} of {} MiB",
-                    bar(done, size),
-                    done >> 20,
-                    size >> 20
-                ));
+                let [done_mib, size_mib] = [extent.offset, disk.size()].map(|bytes| bytes >> 20);
+                let bar = bar(extent.offset, disk.size());
+                reporter.status_line(&format!("importing [{bar}] {done_mib} of {size_mib} MiB"));
                 Part::Extent(extent)
             }
             None => Part::End(End {}),

@@ -68,16 +68,11 @@ fn peers(status: &StatusResponse) -> Check {
         Check::failed("peers", "this node has been removed from the cluster", fix)
     } else if !status.stale.is_empty() {
         let problems: Vec<String> = std::iter::once(status.stale.clone()).chain(unreachable).collect();
-        Check::failed(
-            "peers",
-            &problems.join("; "),
-            &format!("{fix}; `blixard status` says how to end the outage"),
-        )
+        let fix = format!("{fix}; `blixard status` says how to end the outage");
+        Check::failed("peers", &problems.join("; "), &fix)
     } else if unreachable.is_empty() {
-        Check::ok(
-            "peers",
-            &format!("{} reachable, leader {}", count(status.members.len(), "server"), status.leader_name),
-        )
+        let servers = count(status.members.len(), "server");
+        Check::ok("peers", &format!("{servers} reachable, leader {}", status.leader_name))
     } else {
         Check::failed("peers", &unreachable.join("; "), fix)
     }

@@ -50,14 +50,14 @@ pub(super) fn lacks_priority(args: &LogsArgs, entry: &GuestJournalEntry) -> bool
 
 pub(super) async fn open(
     session: &Session<'_>,
-    asked: JournalQuery,
+    request: JournalQuery,
 ) -> Result<Lines<GuestJournalEntry>, Status> {
-    let is_followed = asked.follow;
+    let is_followed = request.follow;
     let mut client = session.guests();
     let open = async move |resumed_ms: Option<u64>| {
         let again =
-            resumed_ms.map(|at_ms| JournalQuery { since_ms: Some(at_ms), tail: None, ..asked.clone() });
-        client.query_journal(again.unwrap_or(asked)).await
+            resumed_ms.map(|at_ms| JournalQuery { since_ms: Some(at_ms), tail: None, ..request.clone() });
+        client.query_journal(again.unwrap_or(request)).await
     };
     resume::lines(session, is_followed, |entry: &GuestJournalEntry| entry.at_ms, open).await
 }

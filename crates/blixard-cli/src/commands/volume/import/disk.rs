@@ -126,7 +126,9 @@ impl Disk {
         let mut file = if kind.is_dir() { archive(path)? } else { File::open(path)? };
         let opened = file.metadata()?;
         let size = file.seek(SeekFrom::End(0))?;
-        if let Some(format) = format_of(&read(&file, 0, size.min(SECTOR))?).filter(|_| !kind.is_dir()) {
+        if let Some(format) = format_of(&read(&file, 0, size.min(SECTOR))?)
+            && !kind.is_dir()
+        {
             return Err(Problem::NotRaw(format));
         }
         if size == 0 || !size.is_multiple_of(SECTOR) {

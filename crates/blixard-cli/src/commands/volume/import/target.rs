@@ -159,14 +159,8 @@ mod tests {
 
     /// The host, or the first line of the error.
     fn outcome(cluster: &Cluster, volume: &str, replace: bool) -> String {
-        find(cluster, &volume.parse().unwrap(), replace).map_or_else(
-            |failure| {
-                let mut text = Vec::new();
-                failure.render(&mut text).unwrap();
-                String::from_utf8(text).unwrap().lines().next().unwrap().to_owned()
-            },
-            |target| target.node,
-        )
+        let first_line = |failure: Failure| failure.render().lines().next().unwrap().to_owned();
+        find(cluster, &volume.parse().unwrap(), replace).map_or_else(first_line, |target| target.node)
     }
 
     #[test]
