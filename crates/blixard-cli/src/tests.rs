@@ -5,8 +5,6 @@
 
 mod access;
 mod cluster;
-mod compatibility;
-mod confirm;
 mod daemon;
 mod deploy;
 mod deploy_wait;
@@ -19,7 +17,6 @@ mod errors;
 mod group;
 mod guest;
 mod help;
-mod large;
 mod lock;
 mod logs;
 mod moves;
@@ -129,10 +126,6 @@ async fn blixard_with(socket: &Path, words: &str, adjust: impl FnOnce(&mut Envir
     Run { code, out: String::from_utf8(out).unwrap(), err }
 }
 
-async fn blixard(socket: &Path, nix: &Nix, words: &str) -> Run {
-    blixard_with(socket, words, |environment| environment.nix = nix.clone()).await
-}
-
 impl Run {
     fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).unwrap()
@@ -142,11 +135,33 @@ impl Run {
 impl Daemon {
     /// Runs `blixard` against this daemon.
     async fn blixard(&self, words: &str) -> Run {
-        blixard_with(&self.socket(), words, |_| {}).await
+        self.adjusted(words, |_| {}).await
+    }
+
+    async fn adjusted(&self, words: &str, adjust: impl FnOnce(&mut Environment<'_>)) -> Run {
+        blixard_with(&self.socket(), words, adjust).await
+    }
+
+    async fn with_nix(&self, nix: &nix::FakeNix, words: &str) -> Run {
+        self.adjusted(words, |environment| environment.nix = nix.nix()).await
     }
 
     /// Runs `blixard` so that it polls without a pause.
     async fn polling(&self, words: &str) -> Run {
-        blixard_with(&self.socket(), words, |environment| environment.poll_interval = Duration::ZERO).await
+        self.adjusted(words, |environment| environment.poll_interval = Duration::ZERO).await
+    }
+}
+
+/// Output for which a test can wait.
+struct Recorder(tokio::sync::watch::Sender<String>);
+
+impl Write for Recorder {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.send_modify(|text| text.push_str(str::from_utf8(bytes).unwrap()));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
     }
 }

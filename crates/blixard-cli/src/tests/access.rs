@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::daemon::Reply;
 use super::environment;
 use crate::connect::{Api, Target, connect};
 use crate::error::RETRY_AFTER;
@@ -24,8 +25,6 @@ struct Services {
     /// The number of further calls that exceed the rate limit.
     limited: Arc<AtomicU32>,
 }
-
-type Reply<T> = Result<Response<T>, Status>;
 
 impl Services {
     fn reply<T, R>(&self, request: Request<T>, respond: impl FnOnce(T) -> R) -> Reply<R> {

@@ -1,8 +1,6 @@
 //! A fake daemon that responds from a script and records its calls.
 
-mod access;
 mod cluster;
-mod deployment;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -10,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use blixard_api::v1::access_service_server::AccessServiceServer;
-use blixard_api::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use blixard_api::v1::cluster_service_server::ClusterServiceServer;
 use blixard_api::v1::deploy_service_server::{DeployService, DeployServiceServer};
 use blixard_api::v1::deployment_service_server::DeploymentServiceServer;
 use blixard_api::v1::guest_service_server::GuestServiceServer;
@@ -23,14 +21,13 @@ use blixard_api::v1::store_service_server::{StoreService, StoreServiceServer};
 use blixard_api::v1::vm_service_server::{VmService, VmServiceServer};
 use blixard_api::v1::volume_service_server::{VolumeService, VolumeServiceServer};
 use blixard_api::v1::{
-    self, CollectGarbageRequest, CollectGarbageResponse, DeclareLostRequest, DeclareLostResponse,
-    DeleteVmRequest, DeleteVmResponse, DeleteVolumeRequest, DeleteVolumeResponse, DeployEvent, DeployRequest,
-    ExplainVmRequest, ExplainVmResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume,
-    GetVmRequest, ListNodesRequest, ListNodesResponse, ListVmsRequest, ListVmsResponse, ListVolumesRequest,
-    ListVolumesResponse, LogLine, LogsRequest, RebalanceRequest, RebalanceResponse, RemoveNodeRequest,
-    RemoveNodeResponse, RestartVmRequest, SetAdmissionRequest, SetAdmissionResponse, SetDesiredRequest,
-    StatusRequest, StatusResponse, UploadRequest, UploadResponse, Vm, Volume, WatchRequest, WatchResponse,
-    upload_request, upload_response,
+    self, CollectGarbageRequest, CollectGarbageResponse, DeleteVmRequest, DeleteVmResponse,
+    DeleteVolumeRequest, DeleteVolumeResponse, DeployEvent, DeployRequest, ExplainVmRequest,
+    ExplainVmResponse, ForgetVolumesRequest, ForgetVolumesResponse, ForgottenVolume, GetVmRequest,
+    ListNodesResponse, ListVmsRequest, ListVmsResponse, ListVolumesRequest, ListVolumesResponse, LogLine,
+    LogsRequest, RebalanceRequest, RebalanceResponse, RemoveNodeResponse, RestartVmRequest,
+    SetAdmissionResponse, SetDesiredRequest, StatusResponse, UploadRequest, UploadResponse, Vm, Volume,
+    WatchResponse, upload_request, upload_response,
 };
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -40,6 +37,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{Request, Response, Status, Streaming};
+
+use super::deploy::Events;
 
 /// The daemon's responses. Fields that are not set give empty responses.
 #[derive(Default)]
@@ -64,7 +63,7 @@ pub(super) struct Script {
     pub(super) collected: CollectGarbageResponse,
     pub(super) explained: ExplainVmResponse,
     pub(super) watched: Vec<WatchResponse>,
-    pub(super) events: Vec<Result<DeployEvent, Status>>,
+    pub(super) events: Events,
     /// Sources that the store lacks.
     pub(super) wanted: Vec<String>,
     /// The error that ends an upload after its first chunk.
@@ -114,6 +113,16 @@ impl Daemon {
         let mut server = JoinSet::new();
         server.spawn(router.serve_with_incoming(UnixListenerStream::new(socket)));
         Self { dir, calls, _server: server }
+    }
+
+    /// A daemon whose deployments consist of these events.
+    pub(super) fn sending(events: Events) -> Self {
+        Self::start(Script { events, ..Script::default() })
+    }
+
+    /// Like [`Self::sending`], but the stream stays open.
+    pub(super) fn hanging_after(events: Events) -> Self {
+        Self::start(Script { events, hang: true, ..Script::default() })
     }
 
     pub(super) fn socket(&self) -> PathBuf {
@@ -168,11 +177,12 @@ impl Services {
     }
 }
 
+pub(super) type Reply<T> = Result<Response<T>, Status>;
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl VmService for Services {
-    async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
+    async fn list(&self, request: Request<ListVmsRequest>) -> Reply<ListVmsResponse> {
         let tenant = request.into_inner().tenant;
         self.record(format!("list {tenant:?}"));
         let mut vms = self.vms().to_vec();
@@ -181,7 +191,7 @@ impl VmService for Services {
         Ok(Response::new(ListVmsResponse { vms, revision: 42, incarnation: 1 }))
     }
 
-    async fn get(&self, request: Request<GetVmRequest>) -> Result<Response<Vm>, Status> {
+    async fn get(&self, request: Request<GetVmRequest>) -> Reply<Vm> {
         let vm = request.into_inner().vm;
         self.record(format!("get {vm}"));
         let vm = self.vm(&vm);
@@ -189,11 +199,11 @@ impl VmService for Services {
         vm.map(Response::new)
     }
 
-    async fn explain(&self, _: Request<ExplainVmRequest>) -> Result<Response<ExplainVmResponse>, Status> {
+    async fn explain(&self, _: Request<ExplainVmRequest>) -> Reply<ExplainVmResponse> {
         Ok(Response::new(self.script.explained.clone()))
     }
 
-    async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Result<Response<Vm>, Status> {
+    async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Reply<Vm> {
         let request = request.into_inner();
         let desired = request.desired();
         let force = if request.force { "by force " } else { "" };
@@ -206,31 +216,27 @@ impl VmService for Services {
         self.vm(&request.vm).map(Response::new)
     }
 
-    async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
+    async fn restart(&self, request: Request<RestartVmRequest>) -> Reply<Vm> {
         let request = request.into_inner();
         let id = request.request_id.len();
         self.record(format!("restart {} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         self.vm(&request.vm).map(Response::new)
     }
 
-    async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteVmRequest>) -> Reply<DeleteVmResponse> {
         let request = request.into_inner();
         let id = request.request_id.len();
         let files = if request.discard_files { "with its files " } else { "" };
         self.record(format!("delete {} {files}wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         let host = self.vm(&request.vm)?.node;
         let kept_on = if request.discard_files { String::new() } else { host };
-        Ok(Response::new(DeleteVmResponse {
-            warnings: Vec::new(),
-            gone: false,
-            kept_on,
-            state_dirs: self.script.state_dirs.clone(),
-        }))
+        let state_dirs = self.script.state_dirs.clone();
+        Ok(Response::new(DeleteVmResponse { kept_on, state_dirs, ..Default::default() }))
     }
 
     type LogsStream = Streamed<LogLine>;
 
-    async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
+    async fn logs(&self, request: Request<LogsRequest>) -> Reply<Self::LogsStream> {
         let request = request.into_inner();
         assert!(request.earlier_hosts);
         self.reject_group(&request.vm)?;
@@ -245,25 +251,19 @@ impl VmService for Services {
 
 #[tonic::async_trait]
 impl VolumeService for Services {
-    async fn list(&self, _: Request<ListVolumesRequest>) -> Result<Response<ListVolumesResponse>, Status> {
+    async fn list(&self, _: Request<ListVolumesRequest>) -> Reply<ListVolumesResponse> {
         let volumes = self.script.volumes.clone();
         Ok(Response::new(ListVolumesResponse { volumes, revision: 42, incarnation: 1 }))
     }
 
-    async fn delete(
-        &self,
-        request: Request<DeleteVolumeRequest>,
-    ) -> Result<Response<DeleteVolumeResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteVolumeRequest>) -> Reply<DeleteVolumeResponse> {
         let request = request.into_inner();
         self.record(format!("delete {} wait {} ms", request.volume, request.wait_ms));
         let volume = self.script.volumes.iter().find(|volume| volume.volume == request.volume).cloned();
         Ok(Response::new(DeleteVolumeResponse { volume, gone: false }))
     }
 
-    async fn choose(
-        &self,
-        request: Request<v1::ChooseDataRequest>,
-    ) -> Result<Response<v1::ChooseDataResponse>, Status> {
+    async fn choose(&self, request: Request<v1::ChooseDataRequest>) -> Reply<v1::ChooseDataResponse> {
         let request = request.into_inner();
         self.record(format!("choose {:?} for {}", request.choice.unwrap(), request.vm));
         Ok(Response::new(v1::ChooseDataResponse {}))
@@ -271,30 +271,19 @@ impl VolumeService for Services {
 
     type ExportStream = Streamed<v1::ExportVolumeResponse>;
 
-    async fn export(
-        &self,
-        _: Request<v1::ExportVolumeRequest>,
-    ) -> Result<Response<Self::ExportStream>, Status> {
+    async fn export(&self, _: Request<v1::ExportVolumeRequest>) -> Reply<Self::ExportStream> {
         Ok(Response::new(stream::iter(self.script.export.clone()).boxed()))
     }
 
-    async fn forget(
-        &self,
-        _: Request<ForgetVolumesRequest>,
-    ) -> Result<Response<ForgetVolumesResponse>, Status> {
-        Ok(Response::new(ForgetVolumesResponse {
-            volumes: self.script.forgotten.clone(),
-            warnings: Vec::new(),
-        }))
+    async fn forget(&self, _: Request<ForgetVolumesRequest>) -> Reply<ForgetVolumesResponse> {
+        let volumes = self.script.forgotten.clone();
+        Ok(Response::new(ForgetVolumesResponse { volumes, warnings: Vec::new() }))
     }
 }
 
 #[tonic::async_trait]
 impl PlacementService for Services {
-    async fn rebalance(
-        &self,
-        request: Request<RebalanceRequest>,
-    ) -> Result<Response<RebalanceResponse>, Status> {
+    async fn rebalance(&self, request: Request<RebalanceRequest>) -> Reply<RebalanceResponse> {
         let RebalanceRequest { request_id, dry_run, max_parallel, wait_ms, stop } = request.into_inner();
         let how = format!("{max_parallel} at a time, wait {wait_ms} ms, id of {} bytes", request_id.len());
         self.record(format!("rebalance dry {dry_run} stop {stop}, {how}"));
@@ -304,19 +293,8 @@ impl PlacementService for Services {
 
 #[tonic::async_trait]
 impl StoreService for Services {
-    async fn collect_garbage(
-        &self,
-        _: Request<CollectGarbageRequest>,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
+    async fn collect_garbage(&self, _: Request<CollectGarbageRequest>) -> Reply<CollectGarbageResponse> {
         Ok(Response::new(self.script.collected.clone()))
-    }
-
-    /// Responds like a daemon that predates the method.
-    async fn collect_own_garbage(
-        &self,
-        _: Request<CollectGarbageRequest>,
-    ) -> Result<Response<CollectGarbageResponse>, Status> {
-        Err(Status::unimplemented(""))
     }
 }
 
@@ -324,7 +302,7 @@ impl StoreService for Services {
 impl DeployService for Services {
     type DeployStream = Streamed<DeployEvent>;
 
-    async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
+    async fn deploy(&self, request: Request<DeployRequest>) -> Reply<Self::DeployStream> {
         let request = request.into_inner();
         let (source, id) = (request.source.unwrap_or_default(), request.request_id.len());
         self.record(format!(
@@ -336,7 +314,7 @@ impl DeployService for Services {
 
     type PlanStream = Streamed<DeployEvent>;
 
-    async fn plan(&self, _: Request<DeployRequest>) -> Result<Response<Self::PlanStream>, Status> {
+    async fn plan(&self, _: Request<DeployRequest>) -> Reply<Self::PlanStream> {
         self.record("plan".to_owned());
         Ok(Response::new(stream::iter(self.script.events.clone()).boxed()))
     }
@@ -346,25 +324,19 @@ impl DeployService for Services {
     type ApplyPlanStream = Streamed<DeployEvent>;
 
     /// Responds like a daemon that predates plans.
-    async fn apply_plan(
-        &self,
-        request: Request<v1::ApplyPlanRequest>,
-    ) -> Result<Response<Self::ApplyPlanStream>, Status> {
+    async fn apply_plan(&self, request: Request<v1::ApplyPlanRequest>) -> Reply<Self::ApplyPlanStream> {
         self.record(format!("apply plan {}", request.into_inner().plan_id));
         Err(Status::unimplemented(""))
     }
 
-    async fn diff(&self, request: Request<v1::DiffRequest>) -> Result<Response<v1::DiffResponse>, Status> {
+    async fn diff(&self, request: Request<v1::DiffRequest>) -> Reply<v1::DiffResponse> {
         self.reject_group(&request.get_ref().vm)?;
         Ok(Response::new(super::plan::diff(request.get_ref().from(), request.get_ref().to())))
     }
 
     type UploadStream = Streamed<UploadResponse>;
 
-    async fn upload(
-        &self,
-        request: Request<Streaming<UploadRequest>>,
-    ) -> Result<Response<Self::UploadStream>, Status> {
+    async fn upload(&self, request: Request<Streaming<UploadRequest>>) -> Reply<Self::UploadStream> {
         let daemon = self.clone();
         let parts = request.into_inner();
         let (answers, queue) = mpsc::channel(1);

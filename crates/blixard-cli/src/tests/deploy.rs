@@ -1,21 +1,18 @@
 //! `blixard deploy`.
 
-use std::io::{self, Write};
-use std::rc::Rc;
-
 use blixard_api::v1::deploy_event::{
     Accepted, BuildLog, BuildStarted, Building, Evaluating, Event, Finished, Message, Planned, StageReached,
     Unlisted,
 };
 use blixard_api::v1::{DeployEvent, DeployedVm, Fate, PlannedVm, Stage, UnlistedVm, VmChange};
-use tokio::sync::Notify;
 use tonic::Status;
 
-use super::daemon::{Daemon, Script};
+use super::daemon::Daemon;
 use super::nix::FakeNix;
-use super::{Run, blixard};
+use super::{Recorder, Run, environment};
 use crate::environment::Environment;
 use crate::run::run;
+use crate::terminal::Terminal;
 
 const STORE: &str = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm";
 
@@ -24,6 +21,10 @@ pub(super) type Events = Vec<Result<DeployEvent, Status>>;
 #[expect(clippy::unnecessary_wraps, reason = "a stream has results")]
 pub(super) fn event(event: Event) -> Result<DeployEvent, Status> {
     Ok(DeployEvent { event: Some(event) })
+}
+
+pub(super) fn finished(good: bool) -> Result<DeployEvent, Status> {
+    event(Event::Finished(Finished { good }))
 }
 
 fn building(done: u64, expected: u64) -> Result<DeployEvent, Status> {
@@ -77,22 +78,15 @@ pub(super) fn accepted() -> Events {
 }
 
 pub(super) fn all_well() -> Events {
-    let mut events = accepted();
-    events.push(stage("shop/web", Stage::Healthy, "b", ""));
-    events.push(event(Event::Finished(Finished { good: true })));
-    events
+    [accepted(), vec![stage("shop/web", Stage::Healthy, "b", ""), finished(true)]].concat()
 }
 
 pub(super) fn one_failed() -> Events {
-    let mut events = accepted();
-    events.push(stage("shop/web", Stage::Failed, "", "no host has 8192 MiB"));
-    events.push(event(Event::Finished(Finished { good: false })));
-    events
+    [accepted(), vec![stage("shop/web", Stage::Failed, "", "no host has 8192 MiB"), finished(false)]].concat()
 }
 
 pub(super) async fn deploy(events: Events, nix: &FakeNix, words: &str) -> Run {
-    let daemon = Daemon::start(Script { events, ..Script::default() });
-    blixard(&daemon.socket(), &nix.nix(), &format!("deploy {words}")).await
+    Daemon::sending(events).with_nix(nix, &format!("deploy {words}")).await
 }
 
 #[tokio::test]
@@ -142,41 +136,35 @@ async fn build_logs_are_printed_on_request() {
     assert!(ran.err.contains("microvm-run> patching\nbuilding microvm-hello\n"), "{ran}");
 }
 
-/// Captures standard error, and notifies when `word` has been written.
-pub(super) struct Bell {
-    pub(super) text: Vec<u8>,
-    pub(super) word: &'static str,
-    pub(super) ring: Rc<Notify>,
-}
-
-impl Write for Bell {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.text.extend_from_slice(bytes);
-        if String::from_utf8_lossy(&self.text).contains(self.word) {
-            self.ring.notify_one();
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+/// Runs a deployment that does not end. Once `word` is printed, `then` runs, and its end is a Ctrl-C.
+pub(super) async fn deploy_until(
+    events: Events,
+    word: &'static str,
+    flags: &str,
+    err_terminal: Option<Terminal>,
+    then: impl Future<Output = ()> + 'static,
+) -> Run {
+    let daemon = Daemon::hanging_after(events);
+    let (sender, mut printed) = tokio::sync::watch::channel(String::new());
+    let interrupt = Box::pin(async move {
+        printed.wait_for(|text| text.contains(word)).await.unwrap();
+        then.await;
+    });
+    let nix = FakeNix::new();
+    let mut out = Vec::new();
+    let mut err = Recorder(sender.clone());
+    let environment =
+        Environment { nix: nix.nix(), interrupt, err_terminal, ..environment(&mut out, &mut err) };
+    let socket = daemon.socket();
+    let words = ["blixard", "--socket", socket.to_str().unwrap(), "deploy"];
+    let code = run(words.into_iter().chain(flags.split_whitespace()).map(Into::into), environment).await;
+    Run { code, out: String::from_utf8(out).unwrap(), err: sender.borrow().clone() }
 }
 
 /// Deploys, interrupts when `word` is printed, and returns the error.
 async fn interrupted(events: Events, word: &'static str) -> String {
-    let daemon = Daemon::start(Script { events, hang: true, ..Script::default() });
-    let ring = Rc::new(Notify::new());
-    let mut err = Bell { text: Vec::new(), word, ring: Rc::clone(&ring) };
-    let interrupt = Box::pin(async move { ring.notified().await });
-    let (nix, mut out) = (FakeNix::new(), Vec::new());
-    let environment = Environment { nix: nix.nix(), interrupt, ..super::environment(&mut out, &mut err) };
-    let socket = daemon.socket();
-    let words = ["blixard", "--socket", socket.to_str().unwrap(), "deploy"];
-    let code = run(words.map(Into::into), environment).await;
-    let text = String::from_utf8(err.text).unwrap();
-    let (_, end) = text.split_once("error: ").unwrap();
-    format!("{end}--- exit {code}")
+    let ran = deploy_until(events, word, "", None, async {}).await;
+    format!("{}--- exit {}", ran.err.split_once("error: ").unwrap().1, ran.code)
 }
 
 #[tokio::test]
@@ -219,7 +207,7 @@ async fn vm_without_host_is_pending_but_fails_in_json() {
     let mut events = accepted();
     events.push(stage("shop/web", Stage::Placing, "", "no eligible node"));
     events.push(stage("shop/web", Stage::Failed, "", "no eligible node"));
-    events.push(event(Event::Finished(Finished { good: false })));
+    events.push(finished(false));
     let ran = deploy(events.clone(), &FakeNix::new(), "-q").await;
     insta::assert_snapshot!(ran, @"
     --- stderr
@@ -242,7 +230,7 @@ async fn dry_run_prints_a_reason_on_one_line() {
         ..PlannedVm::default()
     }];
     let planned = event(Event::Planned(Planned { vms, id: String::new() }));
-    let events = vec![planned, event(Event::Finished(Finished { good: true }))];
+    let events = vec![planned, finished(true)];
     let ran = deploy(events, &FakeNix::new(), "--dry-run").await;
     assert_eq!(ran.out, "shop/huge: added, generation 1, waits: no eligible node: a: is full\n");
 }
@@ -259,7 +247,7 @@ async fn vm_that_is_not_pruned_is_a_failure_unless_it_is_kept() {
         let events = vec![
             event(Event::Accepted(Accepted::default())),
             event(Event::Unlisted(Unlisted { vms: vec![vm] })),
-            event(Event::Finished(Finished { good: true })),
+            finished(true),
         ];
         let ran = deploy(events, &FakeNix::new(), "--prune").await;
         assert!(ran.code == code && ran.err.contains(expected), "{ran}");

@@ -1,18 +1,14 @@
 //! `blixard deploy --no-wait`, `--until-promotion` and `--timeout`.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use blixard_api::v1::deploy_event::{Accepted, Event, Unlisted};
 use blixard_api::v1::{DeployedVm, Stage, UnlistedVm};
-use tokio::sync::Notify;
 
-use super::daemon::{Daemon, Script};
-use super::deploy::{Bell, Events, accepted, deploy, evaluated, event, stage};
+use super::Run;
+use super::daemon::Daemon;
+use super::deploy::{Events, accepted, deploy, deploy_until, evaluated, event, stage};
 use super::nix::FakeNix;
-use super::{Run, blixard};
-use crate::environment::Environment;
-use crate::run::run;
 use crate::terminal::Terminal;
 
 /// Deploys with a timeout of one hour, which passes as soon as `word` is printed.
@@ -22,26 +18,13 @@ pub(super) async fn time_out(
     flags: &str,
     terminal: Option<Terminal>,
 ) -> Run {
-    let daemon = Daemon::start(Script { events, hang: true, ..Script::default() });
-    let ring = Rc::new(Notify::new());
-    let mut err = Bell { text: Vec::new(), word, ring: Rc::clone(&ring) };
-    let interrupt = Box::pin(async move {
-        ring.notified().await;
+    let pass_an_hour = async {
         tokio::time::pause();
         tokio::time::advance(Duration::from_hours(1)).await;
         tokio::time::resume();
         std::future::pending::<()>().await;
-    });
-    let (nix, mut out, socket) = (FakeNix::new(), Vec::new(), daemon.socket());
-    let environment = Environment {
-        nix: nix.nix(),
-        interrupt,
-        err_terminal: terminal,
-        ..super::environment(&mut out, &mut err)
     };
-    let words = ["blixard", "--socket", socket.to_str().unwrap(), "deploy", "--timeout", "1h"];
-    let code = run(words.into_iter().chain(flags.split_whitespace()).map(Into::into), environment).await;
-    Run { code, out: String::from_utf8(out).unwrap(), err: String::from_utf8(err.text).unwrap() }
+    deploy_until(events, word, &format!("--timeout 1h {flags}"), terminal, pass_an_hour).await
 }
 
 /// The end of the output, from the first `start`.
@@ -62,15 +45,14 @@ async fn until_promotion_fails_if_another_vm_has_failed() {
             stage("shop/db", Stage::Starting, "a", ""),
             stage("shop/db", other, "a", ""),
         ];
-        let (daemon, nix) =
-            (Daemon::start(Script { events, hang: true, ..Script::default() }), FakeNix::new());
-        let ran = blixard(&daemon.socket(), &nix.nix(), "deploy --until-promotion --json").await;
+        let words = "deploy --until-promotion --json";
+        let ran = Daemon::hanging_after(events).with_nix(&FakeNix::new(), words).await;
         assert_eq!((ran.code, &ran.json()["awaitingPromotion"]), (code, &7.into()), "{ran}");
     }
 }
 
 fn first_stage(events: &Events) -> usize {
-    events.iter().position(|one| matches!(one.as_ref().unwrap().event, Some(Event::Stage(_)))).unwrap()
+    events.iter().position(|sent| matches!(sent.as_ref().unwrap().event, Some(Event::Stage(_)))).unwrap()
 }
 
 #[tokio::test]
@@ -79,8 +61,8 @@ async fn no_wait_reports_failed_pruning() {
     let vm =
         UnlistedVm { vm: "shop/old".to_owned(), detail: "no quorum".to_owned(), ..UnlistedVm::default() };
     events.insert(first_stage(&events), event(Event::Unlisted(Unlisted { vms: vec![vm] })));
-    let daemon = Daemon::start(Script { events, hang: true, ..Script::default() });
-    let ran = blixard(&daemon.socket(), &FakeNix::new().nix(), "deploy --no-wait --prune").await;
+    let daemon = Daemon::hanging_after(events);
+    let ran = daemon.with_nix(&FakeNix::new(), "deploy --no-wait --prune").await;
     insta::assert_snapshot!(end(&ran, "error:"), @"
     error: could not prune 1 VM
       shop/old: removed from the flake, cannot be pruned: no quorum

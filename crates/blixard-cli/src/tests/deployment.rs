@@ -1,13 +1,13 @@
-//! The records of large deployments, and deployments whose VMs were not updated, but are healthy.
+//! The records and the output of large deployments, and deployments whose VMs were not updated, but are healthy.
 
-use blixard_api::v1::deploy_event::{Accepted, Event, Finished, StageReached};
+use blixard_api::v1::deploy_event::{Accepted, Event, StageReached};
 use blixard_api::v1::{
-    DeployedVm, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus, Stage, VmChange,
+    DeployEvent, DeployedVm, DeploymentRecord, DeploymentStatus, DeploymentStep, DeploymentStepStatus, Stage,
+    VmChange,
 };
 
-use super::blixard;
 use super::daemon::{Daemon, Script};
-use super::deploy::{Events, event};
+use super::deploy::{Events, deploy, event, finished, stage};
 use super::deploy_wait::time_out;
 use super::nix::FakeNix;
 
@@ -64,11 +64,11 @@ async fn reverted_canary_is_no_outage() {
     let skipped = format!("not updated: {reason}");
     let mut events =
         replicas(&[(Stage::Failed, &canary), (Stage::Failed, &skipped), (Stage::Failed, &skipped)]);
-    events.push(event(Event::Finished(Finished { good: false })));
+    events.push(finished(false));
     let status = DeploymentStatus::Reverted.into();
     let deployments = vec![DeploymentRecord { status, reason: reason.to_owned(), ..Default::default() }];
     let (daemon, nix) = (Daemon::start(Script { events, deployments, ..Script::default() }), FakeNix::new());
-    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
+    let ran = daemon.with_nix(&nix, "deploy").await;
     insta::assert_snapshot!(ran.err.split_once("recorded as deployment 2\n").unwrap().1, @"
     shop/api-0: healthy; rolled back to generation 1: exited with status 1
     shop/api-1: healthy; not updated: shop/api-0: exited with status 1
@@ -82,7 +82,7 @@ async fn reverted_canary_is_no_outage() {
     hint: run `blixard deployment show 2` to see what was updated or reverted
     ");
     assert_eq!(ran.code, 8);
-    let json = blixard(&daemon.socket(), &nix.nix(), "deploy --json").await.json();
+    let json = daemon.with_nix(&nix, "deploy --json").await.json();
     assert_eq!(
         (&json["vms"][1]["stage"], &json["vms"][1]["healthyGeneration"]),
         (&"failed".into(), &1.into())
@@ -93,4 +93,56 @@ async fn reverted_canary_is_no_outage() {
 async fn timeout_during_a_canary_calls_no_replica_unhealthy() {
     let ran = time_out(replicas(&[(Stage::Waiting, "needs a promotion")]), "promotion", "", None).await;
     assert!(ran.code == 8 && ran.err.contains("has not finished; no VM is unhealthy"), "{ran}");
+}
+
+/// Of 120 replicas, the last 20 fail: one in its own way.
+fn large_rollout() -> Events {
+    let name = |index: usize| format!("default/web-{index}");
+    let vm = |index| DeployedVm { vm: name(index), generation: 2, change: VmChange::Changed.into() };
+    let accepted = Accepted { deployment_id: "0f".repeat(16), vms: (0..120).map(vm).collect(), number: 0 };
+    let mut events = vec![event(Event::Accepted(accepted))];
+    for index in 0..120 {
+        let node = format!("n{}", index % 40);
+        events.push(stage(&name(index), Stage::Starting, &node, ""));
+        events.push(match index {
+            ..100 => stage(&name(index), Stage::Healthy, &node, ""),
+            110 => stage(&name(index), Stage::Failed, &node, "exited with status 2"),
+            _ => stage(&name(index), Stage::Failed, &node, "exited with status 1"),
+        });
+    }
+    events.push(finished(false));
+    events
+}
+
+#[tokio::test]
+async fn equal_vms_share_a_line_and_a_different_one_keeps_its_own() {
+    let printed = deploy(large_rollout(), &FakeNix::new(), "").await.err;
+    assert!(printed.lines().count() <= 25, "{printed}");
+    for expected in [
+        "VM default/web-0: generation 2 (changed)\n  and 119 more like it: default/web-1, ",
+        "\n60 of 120 VMs are done\n",
+        "\n108 of 120 VMs are done, 8 of them without success\n",
+        "\ndefault/web-110: failed on n30: exited with status 2\n",
+        "left out 236 lines",
+        "and 18 more like it: default/web-101, ",
+    ] {
+        assert!(printed.contains(expected), "no {expected:?} in {printed}");
+    }
+}
+
+#[tokio::test]
+async fn unchanged_vms_have_no_progress_to_count() {
+    let mut events = large_rollout();
+    if let Some(Ok(DeployEvent { event: Some(Event::Accepted(accepted)) })) = events.first_mut() {
+        accepted.vms.iter_mut().for_each(|vm| vm.change = VmChange::Unchanged.into());
+    }
+    let printed = deploy(events, &FakeNix::new(), "").await.err;
+    assert!(!printed.contains("VMs are done"), "{printed}");
+}
+
+#[tokio::test]
+async fn wide_output_has_every_line() {
+    let printed = deploy(large_rollout(), &FakeNix::new(), "-o wide").await.err;
+    assert_eq!(printed.matches(": starting on ").count(), 120);
+    assert!(!printed.contains("like"), "{printed}");
 }

@@ -2,10 +2,10 @@
 
 use blixard_api::v1::monitoring_service_server::MonitoringService;
 use blixard_api::v1::{self, MemberStatus, StatusResponse};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::blixard_with;
-use super::daemon::{Daemon, Script};
+use super::daemon::{Daemon, Reply, Script};
 use super::node::nodes;
 
 fn daemon(unreachable: &str, version: &str) -> Daemon {
@@ -77,10 +77,7 @@ pub(super) struct Problems(Vec<v1::Problem>);
 
 #[tonic::async_trait]
 impl MonitoringService for Problems {
-    async fn health(
-        &self,
-        _: Request<v1::ClusterHealthRequest>,
-    ) -> Result<Response<v1::ClusterHealth>, Status> {
+    async fn health(&self, _: Request<v1::ClusterHealthRequest>) -> Reply<v1::ClusterHealth> {
         Ok(Response::new(v1::ClusterHealth { problems: self.0.clone(), ..v1::ClusterHealth::default() }))
     }
 }

@@ -10,10 +10,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::daemon::{Daemon, Script};
+use super::Run;
+use super::daemon::{Daemon, Reply, Script};
 use super::deploy::one_failed;
 use super::nix::FakeNix;
-use super::{Run, blixard, blixard_with};
 use crate::environment::Environment;
 use crate::terminal::Terminal;
 
@@ -30,10 +30,7 @@ impl GuestService for Echo {
     type QueryJournalStream = Self::JournalStream;
 
     /// One entry for a unit. Otherwise an older agent's entries, whose times are set back once and fall between those of the other replica.
-    async fn query_journal(
-        &self,
-        request: Request<JournalQuery>,
-    ) -> Result<Response<Self::JournalStream>, Status> {
+    async fn query_journal(&self, request: Request<JournalQuery>) -> Reply<Self::JournalStream> {
         if let [unit] = request.get_ref().units.as_slice()
             && !unit.contains('*')
         {
@@ -53,10 +50,7 @@ impl GuestService for Echo {
         Ok(Response::new(stream::iter(times).map(entry).boxed()))
     }
 
-    async fn session(
-        &self,
-        request: Request<Streaming<GuestInput>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    async fn session(&self, request: Request<Streaming<GuestInput>>) -> Reply<Self::SessionStream> {
         let echoed = stream::unfold(request.into_inner().skip(1), |mut inputs| async {
             let Input::Data(bytes) = inputs.next().await?.ok()?.input? else { return None };
             Some((Output::Data(bytes), inputs))
@@ -68,7 +62,7 @@ impl GuestService for Echo {
 
 async fn run(outputs: Vec<Output>, words: &str, adjust: impl FnOnce(&mut Environment<'_>)) -> Run {
     let daemon = Daemon::start(Script { guest: Some(Echo(outputs)), ..Script::default() });
-    blixard_with(&daemon.socket(), words, adjust).await
+    daemon.adjusted(words, adjust).await
 }
 
 #[tokio::test]
@@ -125,8 +119,7 @@ async fn only_console_on_a_terminal_suggests_the_journal() {
     for (words, terminal, expected) in
         [("logs api-0", terminal, true), ("logs api-0", None, false), ("logs api-0 -j", terminal, false)]
     {
-        let ran =
-            blixard_with(&daemon.socket(), words, |environment| environment.out_terminal = terminal).await;
+        let ran = daemon.adjusted(words, |environment| environment.out_terminal = terminal).await;
         assert_eq!((ran.code, ran.err.contains("add `--journal`")), (0, expected), "{ran}");
     }
 }
@@ -142,10 +135,10 @@ async fn failed_deployment_prints_journal_of_failed_unit() {
         }
     }
     let daemon = Daemon::start(Script { events, guest: Some(Echo(Vec::new())), ..Script::default() });
-    let ran = blixard(&daemon.socket(), &FakeNix::new().nix(), "deploy -q").await;
+    let ran = daemon.with_nix(&FakeNix::new(), "deploy -q").await;
     let excerpt = "is failed\n    journal of nginx.service:\n      nginx: ab\n        next\n";
     assert!(ran.code == 8 && ran.err.contains(excerpt), "{ran}");
-    let ran = blixard(&daemon.socket(), &FakeNix::new().nix(), "deploy -q --json").await;
+    let ran = daemon.with_nix(&FakeNix::new(), "deploy -q --json").await;
     assert_eq!(ran.json()["good"], false);
     assert!(serde_json::from_str::<serde_json::Value>(&ran.err).is_ok(), "{ran}");
 }

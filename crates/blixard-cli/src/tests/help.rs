@@ -1,11 +1,10 @@
 //! `--help` and `--version`.
 
-use super::blixard;
-use crate::flake::Nix;
+use super::blixard_with;
 
 /// The output without trailing spaces, which clap leaves on the blank lines of its help.
 async fn output(words: &str) -> String {
-    let text = blixard("/nonexistent/socket".as_ref(), &Nix::in_path(), words).await.to_string();
+    let text = blixard_with("/nonexistent/socket".as_ref(), words, |_| {}).await.to_string();
     text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 

@@ -1,16 +1,15 @@
 //! `blixard deploy`: locking the flake.
 
-use super::blixard;
-use super::daemon::{Daemon, Script};
+use super::daemon::Daemon;
 use super::deploy::{all_well, deploy};
 use super::nix::FakeNix;
 
 #[tokio::test]
 async fn flake_is_locked_locally_and_uploaded() {
-    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
+    let daemon = Daemon::sending(all_well());
     let nix = FakeNix::new();
     let words = "deploy /home/me/infra/sub/vm#hello --take-over";
-    assert_eq!(blixard(&daemon.socket(), &nix.nix(), words).await.code, 0);
+    assert_eq!(daemon.with_nix(&nix, words).await.code, 0);
     insta::assert_snapshot!(nix.calls(), @"
     nix --extra-experimental-features nix-command flakes flake metadata --json --no-write-lock-file /home/me/infra/sub/vm
     ");
@@ -52,8 +51,8 @@ async fn missing_hash_is_queried_from_store() {
         &format!(r#"{{"originalUrl":"path:/home/me/plain","path":"{path}","locked":{{}}}}"#),
     );
     nix.set_stdout("hash", "sha256:0706805kjyg7n3ihvgf45gx5z16d3h8andb440a4293zclbpby5l\n");
-    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
-    assert_eq!(blixard(&daemon.socket(), &nix.nix(), "deploy").await.code, 0);
+    let daemon = Daemon::sending(all_well());
+    assert_eq!(daemon.with_nix(&nix, "deploy").await.code, 0);
     let nar_hash = "sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=";
     assert!(daemon.calls().contains(nar_hash), "{}", daemon.calls());
     nix.set_stdout("hash", "none");
@@ -68,11 +67,11 @@ async fn missing_hash_is_queried_from_store() {
 
 #[tokio::test]
 async fn override_reaches_nix_and_hides_revision() {
-    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
+    let daemon = Daemon::sending(all_well());
     let nix = FakeNix::new();
     nix.set_stderr("metadata", "warning: not writing modified lock file of flake 'path:/x':\n");
     let words = "deploy --override-input a ./a --show-trace --override-input b/c github:o/c";
-    let ran = blixard(&daemon.socket(), &nix.nix(), words).await;
+    let ran = daemon.with_nix(&nix, words).await;
     assert!(ran.code == 0 && !ran.err.contains("hint"), "{ran}");
     let options = " . --override-input a ./a --override-input b/c github:o/c --show-trace\n";
     assert!(nix.calls().ends_with(options), "{}", nix.calls());
@@ -84,10 +83,8 @@ async fn override_reaches_nix_and_hides_revision() {
 /// `path`, and no `narHash` for the flake or its input.
 #[tokio::test]
 async fn lazy_trees_and_lazy_locks_are_resolved_by_the_caller() {
-    let (path, hash) = (
-        "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source",
-        "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=",
-    );
+    let path = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source";
+    let hash = "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=";
     let rev = "bd2177b39202014038211550309ff8ca4c103437";
     let metadata = serde_json::json!({
         "originalUrl": "git+file:///infra",
@@ -101,8 +98,8 @@ async fn lazy_trees_and_lazy_locks_are_resolved_by_the_caller() {
     nix.set_stdout("metadata", &metadata.to_string());
     nix.set_stdout("prefetch", &serde_json::json!({ "storePath": path, "hash": hash }).to_string());
     nix.set_stdout("--json", r#""sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=""#);
-    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
-    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
+    let daemon = Daemon::sending(all_well());
+    let ran = daemon.with_nix(&nix, "deploy").await;
     assert_eq!(ran.code, 0, "{ran}");
     assert!(nix.calls().contains(".narHash --option lazy-trees false\n"), "{}", nix.calls());
     let calls = daemon.calls();
@@ -113,9 +110,9 @@ async fn lazy_trees_and_lazy_locks_are_resolved_by_the_caller() {
 
 #[tokio::test]
 async fn deploy_accepts_vms_of_both_outputs() {
-    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
+    let daemon = Daemon::sending(all_well());
     let nix = FakeNix::new();
-    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy .#a .#nixosConfigurations.b #c .#a").await;
+    let ran = daemon.with_nix(&nix, "deploy .#a .#nixosConfigurations.b #c .#a").await;
     assert_eq!(ran.code, 0, "{ran}");
     assert!(daemon.calls().contains(r#"deploy ["a", "c"]"#));
 }

@@ -8,9 +8,7 @@ use blixard_api::v1::{self, MoveMethod, Operation, OperationKind, OperationPhase
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::daemon::{Daemon, Script};
-
-type Reply<T> = Result<Response<T>, Status>;
+use super::daemon::{Daemon, Reply, Script};
 
 #[derive(Clone, Default)]
 pub(super) struct Moves {

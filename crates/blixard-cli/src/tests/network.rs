@@ -3,9 +3,9 @@
 use blixard_api::v1;
 use blixard_api::v1::network_service_server::NetworkService;
 use serde_json::json;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::daemon::{Daemon, Script};
+use super::daemon::{Daemon, Reply, Script};
 
 const RANGE: &str = "10.213.0.0/16";
 
@@ -33,10 +33,7 @@ fn domain() -> v1::IngressDomain {
 
 #[tonic::async_trait]
 impl NetworkService for Network {
-    async fn list_domains(
-        &self,
-        _: Request<v1::ListDomainsRequest>,
-    ) -> Result<Response<v1::ListDomainsResponse>, Status> {
+    async fn list_domains(&self, _: Request<v1::ListDomainsRequest>) -> Reply<v1::ListDomainsResponse> {
         let failed = v1::IngressDomain {
             domain: "b.test".to_owned(),
             url: "https://b.test".to_owned(),
@@ -56,7 +53,7 @@ impl NetworkService for Network {
     async fn list_requests(
         &self,
         request: Request<v1::ListRequestsRequest>,
-    ) -> Result<Response<v1::ListRequestsResponse>, Status> {
+    ) -> Reply<v1::ListRequestsResponse> {
         let request = request.into_inner();
         let served = v1::IngressRequest {
             at_ms: super::NOW_MS,
@@ -86,29 +83,20 @@ impl NetworkService for Network {
     async fn renew_certificate(
         &self,
         _: Request<v1::RenewCertificateRequest>,
-    ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
+    ) -> Reply<v1::RenewCertificateResponse> {
         Ok(Response::new(v1::RenewCertificateResponse { ended: false, domain: Some(domain()) }))
     }
 
-    async fn enable(
-        &self,
-        request: Request<v1::EnableNetworkRequest>,
-    ) -> Result<Response<v1::EnableNetworkResponse>, Status> {
+    async fn enable(&self, request: Request<v1::EnableNetworkRequest>) -> Reply<v1::EnableNetworkResponse> {
         let (range, unchecked_hosts) = (request.into_inner().range, vec!["n2".to_owned()]);
         Ok(Response::new(v1::EnableNetworkResponse { range, changed: true, unchecked_hosts }))
     }
 
-    async fn status(
-        &self,
-        _: Request<v1::NetworkStatusRequest>,
-    ) -> Result<Response<v1::NetworkStatusResponse>, Status> {
+    async fn status(&self, _: Request<v1::NetworkStatusRequest>) -> Reply<v1::NetworkStatusResponse> {
         Ok(Response::new(v1::NetworkStatusResponse::default()))
     }
 
-    async fn check(
-        &self,
-        _: Request<v1::CheckNetworkRequest>,
-    ) -> Result<Response<v1::CheckNetworkResponse>, Status> {
+    async fn check(&self, _: Request<v1::CheckNetworkRequest>) -> Reply<v1::CheckNetworkResponse> {
         let problem = match self {
             Self::Off => return Ok(Response::new(v1::CheckNetworkResponse::default())),
             Self::Large => return Ok(Response::new(large_check())),

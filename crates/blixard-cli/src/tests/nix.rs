@@ -2,7 +2,7 @@
 
 use std::fs::{Permissions, write};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use tempfile::TempDir;
 
@@ -36,21 +36,21 @@ impl FakeNix {
     }
 
     /// Sets the output of `metadata`, `prefetch`, `dump-path`, `--json` (of `nix eval`), `print-invalid` or `hash`.
-    pub(super) fn set_stdout(&self, what: &str, text: &str) {
-        write(self.path(what), text).unwrap();
-        self.set_stderr(what, "");
+    pub(super) fn set_stdout(&self, subcommand: &str, text: &str) {
+        write(self.path(subcommand), text).unwrap();
+        self.set_stderr(subcommand, "");
     }
 
     /// Sets the standard error of one subcommand.
-    pub(super) fn set_stderr(&self, what: &str, text: &str) {
-        write(self.path(&format!("{what}.err")), text).unwrap();
+    pub(super) fn set_stderr(&self, subcommand: &str, text: &str) {
+        write(self.path(&format!("{subcommand}.err")), text).unwrap();
     }
 
     /// Makes one subcommand fail with this error.
-    pub(super) fn fail_subcommand(&self, what: &str, text: &str) {
-        self.set_stdout(what, "");
-        self.set_stderr(what, text);
-        write(self.path(&format!("{what}.breaks")), "").unwrap();
+    pub(super) fn fail_subcommand(&self, subcommand: &str, text: &str) {
+        self.set_stdout(subcommand, "");
+        self.set_stderr(subcommand, text);
+        write(self.path(&format!("{subcommand}.breaks")), "").unwrap();
     }
 
     fn program(&self, name: &str, script: &str) {
@@ -60,8 +60,7 @@ impl FakeNix {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        let dir: &Path = self.dir.path();
-        dir.join(name)
+        self.dir.path().join(name)
     }
 
     pub(super) fn nix(&self) -> Nix {

@@ -8,8 +8,6 @@ use super::doctor::Problems;
 
 pub(super) fn nodes() -> ListNodesResponse {
     let facts = NodeFacts {
-        cpu: String::new(),
-        has_ceph: false,
         cpus: 16,
         memory_mib: 65_536,
         system: "x86_64-linux".to_owned(),
@@ -28,9 +26,9 @@ pub(super) fn nodes() -> ListNodesResponse {
             virtiofs: true,
             devices: vec!["0000:01:00.0".to_owned()],
         }),
-        shared_volumes: [].into(),
         machine_version: 3,
         restart_lease_ms: 120_000,
+        ..NodeFacts::default()
     };
     let first = Node {
         id: 1,

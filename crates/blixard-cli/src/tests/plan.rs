@@ -1,14 +1,14 @@
 //! `blixard plan`, `deploy --plan` and `vm diff`.
 
-use blixard_api::v1::deploy_event::{Event, Finished, Planned};
+use blixard_api::v1::deploy_event::{Event, Planned};
 use blixard_api::v1::{
-    ClosureDiff, DeployEvent, DiffKind, DiffResponse, Fate, PackageChange, PlannedVm, SpecChange, UnitChange,
-    VmChange,
+    ClosureDiff, DiffKind, DiffResponse, Fate, PackageChange, PlannedVm, SpecChange, UnitChange, VmChange,
 };
 
-use super::daemon::{Daemon, Script};
+use super::Run;
+use super::daemon::Daemon;
+use super::deploy::{event, finished};
 use super::nix::FakeNix;
-use super::{Run, blixard};
 
 fn memory() -> Vec<SpecChange> {
     vec![SpecChange {
@@ -58,10 +58,8 @@ async fn run(words: &str) -> (Run, String) {
         ..PlannedVm::default()
     };
     let planned = Planned { vms: vec![vm], id: "0123456789abcdef".into() };
-    let events = [Event::Planned(planned), Event::Finished(Finished { good: true })];
-    let events = events.map(|event| Ok(DeployEvent { event: Some(event) })).into();
-    let (daemon, nix) = (Daemon::start(Script { events, ..Script::default() }), FakeNix::new());
-    (blixard(&daemon.socket(), &nix.nix(), words).await, daemon.calls())
+    let daemon = Daemon::sending(vec![event(Event::Planned(planned)), finished(true)]);
+    (daemon.with_nix(&FakeNix::new(), words).await, daemon.calls())
 }
 
 pub(super) fn diff(from: u64, to: u64) -> DiffResponse {

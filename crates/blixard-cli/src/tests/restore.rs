@@ -6,10 +6,9 @@ use blixard_api::v1::snapshot_service_server::SnapshotService;
 use blixard_api::v1::{
     ListSnapshotsRequest, ListSnapshotsResponse, Operation, Restore, RestoreSnapshotRequest, Vm, VmStatus,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::blixard_with;
-use super::daemon::{Daemon, Script};
+use super::daemon::{Daemon, Reply, Script};
 use super::vm::vm;
 
 /// Finishes each restore at once.
@@ -18,14 +17,11 @@ pub(super) struct Snapshots;
 
 #[tonic::async_trait]
 impl SnapshotService for Snapshots {
-    async fn list(
-        &self,
-        _: Request<ListSnapshotsRequest>,
-    ) -> Result<Response<ListSnapshotsResponse>, Status> {
+    async fn list(&self, _: Request<ListSnapshotsRequest>) -> Reply<ListSnapshotsResponse> {
         Ok(Response::new(ListSnapshotsResponse::default()))
     }
 
-    async fn restore(&self, _: Request<RestoreSnapshotRequest>) -> Result<Response<Restore>, Status> {
+    async fn restore(&self, _: Request<RestoreSnapshotRequest>) -> Reply<Restore> {
         let operation = Some(Operation { ended_at_ms: Some(1), ..Operation::default() });
         Ok(Response::new(Restore { operation, deployed: true, ..Restore::default() }))
     }
@@ -41,15 +37,16 @@ async fn restore_waits_for_health_deadline_or_timeout() {
         [("", 29, 130), ("", 31, 8), ("--timeout 5m", 6, 8), ("--timeout 50m", 45, 130)]
     {
         let words = format!("snapshot restore db first --confirm {flags}");
-        let ran = blixard_with(&daemon.socket(), &words, |environment| {
-            environment.interrupt = Box::pin(async move {
-                tokio::time::pause();
-                tokio::time::advance(Duration::from_mins(minutes)).await;
-                // Lets the command see an expired deadline first.
-                tokio::task::yield_now().await;
-            });
-        })
-        .await;
+        let ran = daemon
+            .adjusted(&words, |environment| {
+                environment.interrupt = Box::pin(async move {
+                    tokio::time::pause();
+                    tokio::time::advance(Duration::from_mins(minutes)).await;
+                    // Lets the command see an expired deadline first.
+                    tokio::task::yield_now().await;
+                });
+            })
+            .await;
         assert_eq!(ran.code, code, "{words} after {minutes} minutes: {ran}");
         tokio::time::resume();
     }

@@ -1,13 +1,13 @@
 //! `blixard rollback`: its question on a terminal, and rollbacks that do not finish.
 
-use blixard_api::v1::deploy_event::{Accepted, Event, Finished};
+use blixard_api::v1::deploy_event::{Accepted, Event};
 use blixard_api::v1::{
     DeployedVm, DeploymentRecord, DeploymentStep, RollbackPreview, ShownRollback, Stage, VmChange,
 };
 
 use super::daemon::{Daemon, Script};
-use super::deploy::{Events, event, stage};
-use super::{NOW_MS, Run, blixard_with};
+use super::deploy::{Events, event, finished, stage};
+use super::{NOW_MS, Run};
 use crate::terminal::Terminal;
 
 fn script(source: &str) -> Script {
@@ -29,18 +29,19 @@ fn script(source: &str) -> Script {
         shown: Some(ShownRollback { from: 7, newest: 7 }),
         not_restored: vec!["blog/old was deleted".to_owned()],
     };
-    let events = vec![event(Event::Finished(Finished { good: true }))];
+    let events = vec![finished(true)];
     Script { deployments: vec![record], preview: Some(preview), events, ..Script::default() }
 }
 
 /// Types `answer` on a terminal. Also returns whether the daemon was told to roll back.
 async fn on_terminal(script: Script, words: &str, answer: &'static str) -> (Run, bool) {
     let daemon = Daemon::start(script);
-    let ran = blixard_with(&daemon.socket(), words, |environment| {
-        (environment.input, environment.input_is_terminal) = (Box::new(answer.as_bytes()), true);
-        environment.err_terminal = Some(Terminal::new(|| 80, None, None));
-    })
-    .await;
+    let ran = daemon
+        .adjusted(words, |environment| {
+            (environment.input, environment.input_is_terminal) = (Box::new(answer.as_bytes()), true);
+            environment.err_terminal = Some(Terminal::new(|| 80, None, None));
+        })
+        .await;
     (ran, daemon.calls().contains("rollback to"))
 }
 
@@ -88,8 +89,7 @@ fn rollback(rest: Events, hang: bool) -> Daemon {
 
 #[tokio::test]
 async fn failed_or_lost_rollback_names_its_record() {
-    let failed =
-        vec![stage("shop/web-0", Stage::Failed, "a", ""), event(Event::Finished(Finished { good: false }))];
+    let failed = vec![stage("shop/web-0", Stage::Failed, "a", ""), finished(false)];
     for (rest, code) in [(failed, 8), (Vec::new(), 3)] {
         let ran = rollback(rest, false).blixard("rollback --own-flake /").await;
         assert!(ran.code == code && ran.err.contains("`blixard deployment show 8`"), "{ran}");

@@ -1,13 +1,12 @@
 //! `blixard deploy` on a terminal, and source positions of evaluation errors.
 
-use blixard_api::position::SourcePosition;
-use blixard_api::position::with_position;
-use blixard_api::v1::deploy_event::{Accepted, Event, Finished, Message};
+use blixard_api::position::{SourcePosition, with_position};
+use blixard_api::v1::deploy_event::{Accepted, Event, Message};
 use blixard_api::v1::{DeployedVm, Stage, VmChange};
 use tonic::Status;
 
-use super::daemon::{Daemon, Script};
-use super::deploy::{Events, accepted, all_well, deploy, event, one_failed, stage};
+use super::daemon::Daemon;
+use super::deploy::{Events, accepted, all_well, deploy, event, finished, one_failed, stage};
 use super::deploy_wait::time_out;
 use super::nix::FakeNix;
 use super::screen::replay;
@@ -19,10 +18,9 @@ const ERASE: &str = "\r\u{1b}[J";
 
 /// Deploys on a terminal, and returns what was written to it.
 async fn on_terminal(events: Events, terminal: Terminal, words: &str) -> String {
-    let daemon = Daemon::start(Script { events, ..Script::default() });
+    let daemon = Daemon::sending(events);
     let nix = FakeNix::new();
-    let socket = daemon.socket();
-    let ran = super::blixard_with(&socket, words, |environment| {
+    let ran = daemon.adjusted(words, |environment| {
         environment.nix = nix.nix();
         environment.err_terminal = Some(terminal);
     });
@@ -115,11 +113,10 @@ async fn hundreds_of_vms_leave_no_stale_rows() {
         vec![event(Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms, number: 0 }))];
     for name in &names {
         events.push(stage(name, Stage::Healthy, "a", ""));
-        events.push(event(Event::Message(Message {
-            text: "a warning that is wider than the terminal".to_owned(),
-        })));
+        let text = "a warning that is wider than the terminal".to_owned();
+        events.push(event(Event::Message(Message { text })));
     }
-    events.push(event(Event::Finished(Finished { good: true })));
+    events.push(finished(true));
     let heights: [fn() -> usize; 3] = [|| 1, || 5, || 50];
     for rows in heights {
         let terminal = Terminal { columns: || 32, rows, ..TERMINAL };

@@ -1,6 +1,5 @@
 //! `blixard top`.
 
-use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,10 +8,10 @@ use blixard_api::v1::{self, NodeUsage, UsageSample, VmStatus, VmUsage};
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::daemon::{Daemon, Script};
-use super::{Run, blixard_with, environment, screen};
+use super::daemon::{Daemon, Reply, Script};
+use super::{Recorder, Run, blixard_with, environment, screen};
 use crate::commands::Command;
 use crate::commands::top::{TopArgs, live};
 use crate::connect::Target;
@@ -22,28 +21,16 @@ use crate::terminal::Terminal;
 #[derive(Clone, Copy)]
 pub(super) struct Cluster;
 
-type Reply<T> = Result<Response<T>, Status>;
-
 #[tonic::async_trait]
 impl MonitoringService for Cluster {
     async fn health(&self, _: Request<v1::ClusterHealthRequest>) -> Reply<v1::ClusterHealth> {
-        let (subject, summary) =
-            (Some(v1::problem::Subject::Node("b".into())), "is\n\u{1b}]0;x\u{7}lost".into());
-        let problems = vec![v1::Problem {
-            subject,
-            summary,
-            command: "blixard node show b".into(),
-            ..Default::default()
-        }];
-        let health = v1::ClusterHealth { problems, problems_total: 1, ..Default::default() };
-        Ok(Response::new(v1::ClusterHealth {
-            nodes: 2,
-            nodes_down: 1,
-            vms: 4,
-            vms_healthy: 2,
-            vms_idle: 1,
-            ..health
-        }))
+        let subject = Some(v1::problem::Subject::Node("b".into()));
+        let summary = "is\n\u{1b}]0;x\u{7}lost".into();
+        let command = "blixard node show b".into();
+        let problems = vec![v1::Problem { subject, summary, command, ..Default::default() }];
+        let health =
+            v1::ClusterHealth { problems, problems_total: 1, nodes: 2, nodes_down: 1, ..Default::default() };
+        Ok(Response::new(v1::ClusterHealth { vms: 4, vms_healthy: 2, vms_idle: 1, ..health }))
     }
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Reply<v1::UsageResponse> {
@@ -191,19 +178,6 @@ async fn terminal_is_live_unless_one_result_is_requested() {
     }
 }
 
-struct Recorder(watch::Sender<String>);
-
-impl Write for Recorder {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.send_modify(|text| text.push_str(str::from_utf8(bytes).unwrap()));
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[tokio::test]
 async fn live_table_fits_and_survives_a_daemon_restart() {
     let (dir, terminal) = (tempfile::tempdir().unwrap(), small_terminal());
@@ -244,8 +218,7 @@ async fn live_table_fits_and_survives_a_daemon_restart() {
 #[tokio::test]
 async fn q_quits_the_live_table() {
     let daemon = Daemon::start(Script { monitoring: Some(Cluster), ..Script::default() });
-    let socket = daemon.socket();
-    let run = blixard_with(&socket, "top", |environment| {
+    let run = daemon.adjusted("top", |environment| {
         (environment.out_terminal, environment.input_is_terminal) = (Some(small_terminal()), true);
         environment.input = Box::new(&b"xq"[..]);
     });

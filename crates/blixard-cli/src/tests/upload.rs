@@ -3,10 +3,10 @@
 use blixard_api::missing_input::with_missing_input;
 use tonic::Status;
 
+use super::Run;
 use super::daemon::{Daemon, Script};
 use super::deploy::all_well;
 use super::nix::{FakeNix, METADATA};
-use super::{Run, blixard};
 
 const OWN: &str = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source";
 const LOCAL: &str = "/nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source";
@@ -20,10 +20,14 @@ fn with_inputs() -> FakeNix {
     nix
 }
 
+/// A builder that lacks the flake's own source.
+fn lacking_flake() -> Script {
+    Script { wanted: vec![OWN.to_owned()], ..Script::default() }
+}
+
 async fn deploy(script: Script, nix: &FakeNix) -> (Run, String) {
     let daemon = Daemon::start(Script { events: all_well(), ..script });
-    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
-    (ran, daemon.calls())
+    (daemon.with_nix(nix, "deploy").await, daemon.calls())
 }
 
 #[tokio::test]
@@ -58,8 +62,7 @@ async fn missing_sources_are_sent_in_requested_order() {
 #[tokio::test]
 async fn rejected_upload_fails_with_builder_error() {
     let refused = Some(Status::resource_exhausted("the source has more than 1 MiB"));
-    let script = Script { wanted: vec![OWN.to_owned()], refused, ..Script::default() };
-    let (ran, calls) = deploy(script, &FakeNix::new()).await;
+    let (ran, calls) = deploy(Script { refused, ..lacking_flake() }, &FakeNix::new()).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
@@ -74,8 +77,7 @@ async fn rejected_upload_fails_with_builder_error() {
 async fn failed_nar_dump_fails_deployment() {
     let nix = FakeNix::new();
     nix.fail_subcommand("dump-path", "error: path is not valid");
-    let script = Script { wanted: vec![OWN.to_owned()], ..Script::default() };
-    let (ran, calls) = deploy(script, &nix).await;
+    let (ran, calls) = deploy(lacking_flake(), &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
@@ -91,9 +93,8 @@ async fn failed_nar_dump_fails_deployment() {
 async fn deploy_without(path: &str, nix: &FakeNix) -> (Run, String) {
     let status = Status::aborted("the builder cannot fetch the input: HTTP error 401");
     let events = vec![Err(with_missing_input(status, &path.parse().unwrap()))];
-    let daemon = Daemon::start(Script { events, ..Script::default() });
-    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
-    (ran, daemon.calls())
+    let daemon = Daemon::sending(events);
+    (daemon.with_nix(nix, "deploy").await, daemon.calls())
 }
 
 #[tokio::test]
@@ -150,7 +151,7 @@ async fn flake_changed_after_locking_is_not_sent() {
     let nix = FakeNix::new();
     nix.set_stdout("print-invalid", OWN);
     nix.set_stdout("prefetch", &format!(r#"{{"storePath":"{LOCAL}"}}"#));
-    let (ran, _) = deploy(Script { wanted: vec![OWN.to_owned()], ..Script::default() }, &nix).await;
+    let (ran, _) = deploy(lacking_flake(), &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .

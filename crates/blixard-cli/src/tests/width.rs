@@ -4,7 +4,7 @@ use blixard_api::v1::{self, DeploymentKind, DeploymentStatus, GenerationOutcome,
 
 use super::daemon::{Daemon, Script};
 use super::vm::shop;
-use super::{NOW_MS, Run, blixard_with};
+use super::{NOW_MS, Run};
 use crate::commands::Command;
 use crate::commands::top::report::{Top, text};
 use crate::output::Out;
@@ -73,10 +73,7 @@ async fn lists_fit_and_keep_their_figures() {
     let daemon = Daemon::start(script());
     let mut screen = String::new();
     for words in ["ps", "deployment list", &format!("vm history {}", vm_name()), "node list", "volume list"] {
-        screen +=
-            &blixard_with(&daemon.socket(), words, |environment| environment.out_terminal = Some(TERMINAL))
-                .await
-                .out;
+        screen += &daemon.adjusted(words, |environment| environment.out_terminal = Some(TERMINAL)).await.out;
     }
     assert!(screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
     insta::assert_snapshot!(screen, @"
@@ -135,10 +132,11 @@ fn top_keeps_every_figure() {
 async fn on_terminal(words: &str, no_color: &str) -> Run {
     let terminal = Some(Terminal::new(|| 80, Some("xterm".as_ref()), Some(no_color.as_ref())));
     let daemon = Daemon::start(Script { nodes: super::node::nodes(), ..shop() });
-    blixard_with(&daemon.socket(), words, |environment| {
-        (environment.out_terminal, environment.err_terminal) = (terminal, terminal);
-    })
-    .await
+    daemon
+        .adjusted(words, |environment| {
+            (environment.out_terminal, environment.err_terminal) = (terminal, terminal);
+        })
+        .await
 }
 
 #[tokio::test]
@@ -165,8 +163,7 @@ async fn narrow_terminal_shows_whole_address_and_reason() {
     script.vms[0].address = "10.213.100.200".to_owned();
     script.vms[1].reason = "no room".to_owned();
     let daemon = Daemon::start(script);
-    let ran =
-        blixard_with(&daemon.socket(), "ps", |environment| environment.out_terminal = Some(TERMINAL)).await;
+    let ran = daemon.adjusted("ps", |environment| environment.out_terminal = Some(TERMINAL)).await;
     assert!(ran.out.contains("10.213.100.200") && ran.out.contains("no room"), "{ran}");
     assert!(ran.out.lines().all(|line| line.chars().count() <= 80), "{ran}");
 }

@@ -1,39 +1,36 @@
-//! The scripted daemon's services for the cluster and its nodes.
+//! The scripted daemon's services for the cluster, its nodes, its users and its deployments.
+
+use blixard_api::v1::access_service_server::AccessService;
+use blixard_api::v1::deployment_service_server::DeploymentService;
+use blixard_model::StateMachineVersion;
 
 use super::*;
 
 #[tonic::async_trait]
 impl ClusterService for Services {
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusResponse> {
         Ok(Response::new(self.script.status.clone()))
     }
 
-    async fn list_nodes(&self, _: Request<ListNodesRequest>) -> Result<Response<ListNodesResponse>, Status> {
+    async fn list_nodes(&self, _: Request<ListNodesRequest>) -> Reply<ListNodesResponse> {
         let mut response = self.script.nodes.clone();
-        for node in response.nodes.iter_mut().filter(|_| !self.script.frames.is_empty()) {
-            node.vms = self.vms().iter().filter(|vm| vm.node == node.name).count() as u64;
+        if !self.script.frames.is_empty() {
+            for node in &mut response.nodes {
+                node.vms = self.vms().iter().filter(|vm| vm.node == node.name).count() as u64;
+            }
         }
         Ok(Response::new(response))
     }
 
-    async fn list_tokens(
-        &self,
-        _: Request<v1::ListTokensRequest>,
-    ) -> Result<Response<v1::ListTokensResponse>, Status> {
+    async fn list_tokens(&self, _: Request<v1::ListTokensRequest>) -> Reply<v1::ListTokensResponse> {
         Ok(Response::new(v1::ListTokensResponse { tokens: self.script.tokens.clone() }))
     }
 
-    async fn remove_node(
-        &self,
-        _: Request<RemoveNodeRequest>,
-    ) -> Result<Response<RemoveNodeResponse>, Status> {
+    async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Reply<RemoveNodeResponse> {
         Ok(Response::new(self.script.removed.clone()))
     }
 
-    async fn set_admission(
-        &self,
-        request: Request<SetAdmissionRequest>,
-    ) -> Result<Response<SetAdmissionResponse>, Status> {
+    async fn set_admission(&self, request: Request<SetAdmissionRequest>) -> Reply<SetAdmissionResponse> {
         let SetAdmissionRequest { node, max_parallel, deadline_in_ms, wait_ms, .. } = request.get_ref();
         let admission = request.get_ref().admission();
         let how = format!("{max_parallel} at a time, until {deadline_in_ms:?} ms, wait {wait_ms} ms");
@@ -42,27 +39,15 @@ impl ClusterService for Services {
         Ok(Response::new(first.unwrap_or_else(|| self.script.admitted.clone())))
     }
 
-    async fn set_failover(
-        &self,
-        request: Request<v1::SetFailoverRequest>,
-    ) -> Result<Response<v1::FailoverStatus>, Status> {
+    async fn set_failover(&self, request: Request<v1::SetFailoverRequest>) -> Reply<v1::FailoverStatus> {
         let paused = request.into_inner().paused;
         let [unconfirmed, disarmed] =
             [paused, !paused].map(|set| Vec::from_iter(set.then(|| "n3".to_owned())));
-        let status = v1::FailoverStatus::default();
-        Ok(Response::new(v1::FailoverStatus {
-            paused,
-            paused_by_operator: paused,
-            unconfirmed,
-            disarmed,
-            ..status
-        }))
+        let status = v1::FailoverStatus { paused, unconfirmed, disarmed, ..Default::default() };
+        Ok(Response::new(v1::FailoverStatus { paused_by_operator: paused, ..status }))
     }
 
-    async fn declare_lost(
-        &self,
-        request: Request<DeclareLostRequest>,
-    ) -> Result<Response<DeclareLostResponse>, Status> {
+    async fn declare_lost(&self, request: Request<DeclareLostRequest>) -> Reply<DeclareLostResponse> {
         let node = request.into_inner().node;
         let warnings = vec!["its daemon\nanswers".to_owned()];
         Ok(Response::new(DeclareLostResponse { node, vms: 2, warnings }))
@@ -70,9 +55,55 @@ impl ClusterService for Services {
 
     type WatchStream = Streamed<WatchResponse>;
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
         let WatchRequest { after_revision, known_only, incarnation, .. } = request.into_inner();
         self.record(format!("watch after {after_revision:?} of {incarnation} known only {known_only}"));
         Ok(Response::new(stream::iter(self.script.watched.clone()).map(Ok).boxed()))
     }
+}
+
+/// The caller is an admin.
+#[tonic::async_trait]
+impl AccessService for Services {
+    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
+        let machine_version = self.script.machine_version.unwrap_or(StateMachineVersion::V13).0;
+        Ok(Response::new(v1::WhoAmIResponse {
+            admin: true,
+            machine_version,
+            ..v1::WhoAmIResponse::default()
+        }))
+    }
+}
+
+/// Every method responds with the first record of the script, or its events.
+#[tonic::async_trait]
+impl DeploymentService for Services {
+    async fn list(&self, _: Request<v1::ListDeploymentsRequest>) -> Reply<v1::ListDeploymentsResponse> {
+        Ok(Response::new(v1::ListDeploymentsResponse { deployments: self.script.deployments.clone() }))
+    }
+
+    async fn get(&self, _: Request<v1::GetDeploymentRequest>) -> Reply<v1::DeploymentRecord> {
+        Ok(Response::new(self.script.deployments[0].clone()))
+    }
+
+    type RollbackStream = Streamed<DeployEvent>;
+
+    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Reply<Self::RollbackStream> {
+        let v1::RollbackRequest { request_id, to, of, shown } = request.into_inner();
+        self.record(format!("rollback to {to:?}, id of {} bytes", request_id.len()));
+        if let Some(shown) = shown {
+            self.record(format!("of {of:?}, shown {} to {}", shown.from, shown.newest));
+        }
+        Ok(self.events())
+    }
+
+    async fn preview_rollback(&self, _: Request<v1::RollbackRequest>) -> Reply<v1::RollbackPreview> {
+        Ok(Response::new(self.script.preview.clone().unwrap_or_default()))
+    }
+
+    type FollowStream = Streamed<DeployEvent>;
+
+    type ScaleStream = Streamed<DeployEvent>;
+
+    type RollbackVmStream = Streamed<DeployEvent>;
 }
