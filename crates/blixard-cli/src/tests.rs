@@ -21,7 +21,7 @@ mod lock;
 mod logs;
 mod moves;
 mod network;
-pub(crate) mod nix;
+mod nix;
 mod node;
 mod plan;
 mod proxy;

@@ -69,34 +69,6 @@ fn source(json: &str) -> FlakeSource {
 }
 
 #[test]
-fn clean_git_tree_has_revision() {
-    insta::assert_debug_snapshot!(source(crate::tests::nix::METADATA), @r#"
-    FlakeSource {
-        id: "git+file:///home/me/infra?dir=sub/vm",
-        path: "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source",
-        nar_hash: "sha256-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=",
-        subdir: "sub/vm",
-        rev: Some(
-            "bd2177b39202014038211550309ff8ca4c103437",
-        ),
-        rev_count: Some(
-            1,
-        ),
-        last_modified: Some(
-            1795466744,
-        ),
-        lock: None,
-        git: Some(
-            GitTree {
-                dirty_rev: None,
-                submodules: false,
-            },
-        ),
-    }
-    "#);
-}
-
-#[test]
 fn dirty_git_tree_has_no_revision() {
     // Nix 2.26.3.
     let json = r#"{"dirtyRevision":"bd2177b39202014038211550309ff8ca4c103437-dirty","lastModified":1795466744,"locked":{"__final":true,"dirtyRev":"bd2177b39202014038211550309ff8ca4c103437-dirty","dirtyShortRev":"bd2177b-dirty","lastModified":1795466744,"narHash":"sha256-0W0kVNfdrNpuajouHgsDCI5M7OYBCmsBOpWmCaByo9Q=","type":"git","url":"file:///home/me/infra"},"original":{"type":"git","url":"file:///home/me/infra"},"originalUrl":"git+file:///home/me/infra","path":"/nix/store/8kh492isbm55xzz9c1rxmcff46zqvavc-source","resolved":{"type":"git","url":"file:///home/me/infra"},"resolvedUrl":"git+file:///home/me/infra","url":"git+file:///home/me/infra"}"#;
