@@ -1,18 +1,22 @@
 //! The scripted daemon's services for the cluster, its nodes, its users and its deployments.
 
+use blixard_api::v1;
 use blixard_api::v1::access_service_server::AccessService;
+use blixard_api::v1::cluster_service_server::ClusterService;
 use blixard_api::v1::deployment_service_server::DeploymentService;
 use blixard_model::StateMachineVersion;
+use futures_util::{StreamExt as _, stream};
+use tonic::{Request, Response};
 
-use super::*;
+use super::{Reply, Services, Streamed};
 
 #[tonic::async_trait]
 impl ClusterService for Services {
-    async fn status(&self, _: Request<StatusRequest>) -> Reply<StatusResponse> {
+    async fn status(&self, _: Request<v1::StatusRequest>) -> Reply<v1::StatusResponse> {
         Ok(Response::new(self.script.status.clone()))
     }
 
-    async fn list_nodes(&self, _: Request<ListNodesRequest>) -> Reply<ListNodesResponse> {
+    async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Reply<v1::ListNodesResponse> {
         let mut response = self.script.nodes.clone();
         if !self.script.frames.is_empty() {
             for node in &mut response.nodes {
@@ -26,12 +30,15 @@ impl ClusterService for Services {
         Ok(Response::new(v1::ListTokensResponse { tokens: self.script.tokens.clone() }))
     }
 
-    async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Reply<RemoveNodeResponse> {
+    async fn remove_node(&self, _: Request<v1::RemoveNodeRequest>) -> Reply<v1::RemoveNodeResponse> {
         Ok(Response::new(self.script.removed.clone()))
     }
 
-    async fn set_admission(&self, request: Request<SetAdmissionRequest>) -> Reply<SetAdmissionResponse> {
-        let SetAdmissionRequest { node, max_parallel, deadline_in_ms, wait_ms, .. } = request.get_ref();
+    async fn set_admission(
+        &self,
+        request: Request<v1::SetAdmissionRequest>,
+    ) -> Reply<v1::SetAdmissionResponse> {
+        let v1::SetAdmissionRequest { node, max_parallel, deadline_in_ms, wait_ms, .. } = request.get_ref();
         let admission = request.get_ref().admission();
         let how = format!("{max_parallel} at a time, until {deadline_in_ms:?} ms, wait {wait_ms} ms");
         self.record(format!("{node} {admission:?}, {how}"));
@@ -47,16 +54,16 @@ impl ClusterService for Services {
         Ok(Response::new(v1::FailoverStatus { paused_by_operator: paused, ..status }))
     }
 
-    async fn declare_lost(&self, request: Request<DeclareLostRequest>) -> Reply<DeclareLostResponse> {
+    async fn declare_lost(&self, request: Request<v1::DeclareLostRequest>) -> Reply<v1::DeclareLostResponse> {
         let node = request.into_inner().node;
         let warnings = vec!["its daemon\nanswers".to_owned()];
-        Ok(Response::new(DeclareLostResponse { node, vms: 2, warnings }))
+        Ok(Response::new(v1::DeclareLostResponse { node, vms: 2, warnings }))
     }
 
-    type WatchStream = Streamed<WatchResponse>;
+    type WatchStream = Streamed<v1::WatchResponse>;
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
-        let WatchRequest { after_revision, known_only, incarnation, .. } = request.into_inner();
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Reply<Self::WatchStream> {
+        let v1::WatchRequest { after_revision, known_only, incarnation, .. } = request.into_inner();
         self.record(format!("watch after {after_revision:?} of {incarnation} known only {known_only}"));
         Ok(Response::new(stream::iter(self.script.watched.clone()).map(Ok).boxed()))
     }
@@ -86,7 +93,7 @@ impl DeploymentService for Services {
         Ok(Response::new(self.script.deployments[0].clone()))
     }
 
-    type RollbackStream = Streamed<DeployEvent>;
+    type RollbackStream = Streamed<v1::DeployEvent>;
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Reply<Self::RollbackStream> {
         let v1::RollbackRequest { request_id, to, of, shown } = request.into_inner();
@@ -101,9 +108,9 @@ impl DeploymentService for Services {
         Ok(Response::new(self.script.preview.clone().unwrap_or_default()))
     }
 
-    type FollowStream = Streamed<DeployEvent>;
+    type FollowStream = Streamed<v1::DeployEvent>;
 
-    type ScaleStream = Streamed<DeployEvent>;
+    type ScaleStream = Streamed<v1::DeployEvent>;
 
-    type RollbackVmStream = Streamed<DeployEvent>;
+    type RollbackVmStream = Streamed<v1::DeployEvent>;
 }
