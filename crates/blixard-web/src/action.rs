@@ -102,10 +102,8 @@ impl Action {
                 let (vm, id) = subject.rsplit_once('/').filter(|(_, id)| {
                     (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit())
                 })?;
-                (if verb == "verify" { Self::Verify } else { Self::RestoreBackup })(
-                    vm.parse().ok()?,
-                    id.to_owned(),
-                )
+                let action = if verb == "verify" { Self::Verify } else { Self::RestoreBackup };
+                action(vm.parse().ok()?, id.to_owned())
             }
             "sync" => Self::Sync(subject.parse().ok()?),
             "resume-gitops" => Self::ResumeGitops(subject.parse().ok()?),
@@ -202,15 +200,10 @@ impl Action {
             }
             Self::Move(vm) => {
                 let node = shown.node.as_ref().map_or_default(ToString::to_string);
-                api.operations()
-                    .r#move(MoveVmRequest { vm: vm.to_string(), node, ..Default::default() })
-                    .await?;
+                let request = MoveVmRequest { vm: vm.to_string(), node, ..Default::default() };
+                api.operations().r#move(request).await?;
             }
-            Self::MoveVolumes(node) => {
-                let request =
-                    MoveVolumesRequest { node: node.to_string(), max_parallel: 1, ..Default::default() };
-                api.operations().move_volumes(request).await?;
-            }
+            Self::MoveVolumes(node) => drop(api.operations().move_volumes(volume_moves(node)).await?),
             Self::RunTask(vm) => {
                 api.tasks().run(RunTaskRequest { vm: vm.to_string(), ..Default::default() }).await?;
             }
@@ -221,55 +214,43 @@ impl Action {
             Self::Uncordon(node) => drop(api.cluster().set_admission(admit(node, Admission::Open)).await?),
             Self::Drain(node) => drop(api.cluster().set_admission(admit(node, Admission::Draining)).await?),
             Self::Snapshot(vm) => {
-                api.snapshots()
-                    .create(v1::CreateSnapshotRequest { vm: vm.to_string(), ..Default::default() })
-                    .await?;
+                let request = v1::CreateSnapshotRequest { vm: vm.to_string(), ..Default::default() };
+                api.snapshots().create(request).await?;
             }
             Self::BackUp(vm) => {
-                api.volume_backups()
-                    .create(v1::CreateVolumeBackupRequest { vm: vm.to_string(), ..Default::default() })
-                    .await?;
+                let request = v1::CreateVolumeBackupRequest { vm: vm.to_string(), ..Default::default() };
+                api.volume_backups().create(request).await?;
             }
             Self::Verify(vm, id) => {
-                api.volume_backups()
-                    .verify(v1::VerifyBackupRequest {
-                        source: Some(backups_of(vm)),
-                        id: id.clone(),
-                        ..Default::default()
-                    })
-                    .await?;
+                let source = Some(backups_of(vm));
+                let request = v1::VerifyBackupRequest { source, id: id.clone(), ..Default::default() };
+                api.volume_backups().verify(request).await?;
             }
             Self::RestoreSnapshot(vm, name) => {
                 drop(api.snapshots().restore(snapshot_restore(vm, name, shown)).await?);
             }
             Self::RestoreBackup(vm, id) => drop(restore_backup(api, vm, id, false).await?),
             Self::Sync(name) => {
-                api.gitops()
-                    .sync(v1::SyncGitopsRequest { name: name.to_string(), ..Default::default() })
-                    .await?;
+                let request = v1::SyncGitopsRequest { name: name.to_string(), ..Default::default() };
+                api.gitops().sync(request).await?;
             }
             Self::ResumeGitops(name) => {
-                api.gitops()
-                    .resume(v1::ControlGitopsRequest { name: name.to_string(), ..Default::default() })
-                    .await?;
+                let request = v1::ControlGitopsRequest { name: name.to_string(), ..Default::default() };
+                api.gitops().resume(request).await?;
             }
             Self::Promote(number) => drop(api.deployments().promote(control(number)).await?),
             Self::Pause(number) => drop(api.deployments().pause(control(number)).await?),
             Self::Resume(number) => drop(api.deployments().resume(control(number)).await?),
             Self::Abort(number) => drop(api.deployments().abort(control(number)).await?),
             Self::RollBackVm(vm, generation) => {
-                let request = RollbackVmRequest {
-                    vm: vm.to_string(),
-                    generation: Some(*generation),
-                    ..Default::default()
-                };
+                let generation = Some(*generation);
+                let request = RollbackVmRequest { vm: vm.to_string(), generation, ..Default::default() };
                 return page_of_rollback(api.deployments().rollback_vm(request).await?).await;
             }
             Self::RollBackTo(_) | Self::Undo(_) => {
-                let request = self.rollback(
-                    shown.from.zip(shown.newest).map(|(from, newest)| v1::ShownRollback { from, newest }),
-                );
-                return page_of_rollback(api.deployments().rollback(request).await?).await;
+                let shown =
+                    shown.from.zip(shown.newest).map(|(from, newest)| v1::ShownRollback { from, newest });
+                return page_of_rollback(api.deployments().rollback(self.rollback(shown)).await?).await;
             }
         }
         Ok(self.subject_page())
@@ -308,6 +289,10 @@ pub(crate) fn backups_of(vm: &impl ToString) -> v1::BackupSource {
     v1::BackupSource { vm: vm.to_string(), ..Default::default() }
 }
 
+pub(crate) fn volume_moves(node: &NodeName) -> MoveVolumesRequest {
+    MoveVolumesRequest { node: node.to_string(), max_parallel: 1, ..Default::default() }
+}
+
 pub(crate) fn snapshot_restore(vm: &VmId, name: &SnapshotName, shown: &Shown) -> v1::RestoreSnapshotRequest {
     let source = Some(v1::restore_snapshot_request::Source::Snapshot(name.to_string()));
     v1::RestoreSnapshotRequest {
@@ -324,14 +309,9 @@ pub(crate) async fn restore_backup(
     id: &str,
     dry_run: bool,
 ) -> Result<Response<v1::Restore>, Status> {
-    api.volume_backups()
-        .restore(v1::RestoreBackupRequest {
-            source: Some(backups_of(vm)),
-            id: id.to_owned(),
-            dry_run,
-            ..Default::default()
-        })
-        .await
+    let source = Some(backups_of(vm));
+    let request = v1::RestoreBackupRequest { source, id: id.to_owned(), dry_run, ..Default::default() };
+    api.volume_backups().restore(request).await
 }
 
 async fn page_of_rollback(events: Response<Streaming<DeployEvent>>) -> Result<String, Status> {

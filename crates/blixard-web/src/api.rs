@@ -69,6 +69,41 @@ impl Api {
     }
 }
 
+/// The reads that several pages make. They use the server's local state, so that they also work without a quorum.
+impl Api {
+    pub(crate) async fn read_vm(&self, vm: String) -> Result<v1::Vm, Status> {
+        Ok(self.vms().get(v1::GetVmRequest { vm, stale: true }).await?.into_inner())
+    }
+
+    pub(crate) async fn read_deployment(&self, number: u64) -> Result<v1::DeploymentRecord, Status> {
+        Ok(self.deployments().get(v1::GetDeploymentRequest { number, stale: true }).await?.into_inner())
+    }
+
+    pub(crate) async fn read_repositories(&self) -> Result<Vec<v1::GitopsRepository>, Status> {
+        Ok(self.gitops().list(v1::ListGitopsRequest { stale: true }).await?.into_inner().repositories)
+    }
+
+    pub(crate) async fn read_volumes(&self) -> Result<Vec<v1::Volume>, Status> {
+        let request = v1::ListVolumesRequest { stale: true, ..Default::default() };
+        Ok(self.volumes().list(request).await?.into_inner().volumes)
+    }
+
+    pub(crate) async fn read_backup_statuses(&self) -> Result<v1::BackupStatusResponse, Status> {
+        Ok(self.volume_backups().status(v1::BackupStatusRequest { stale: true }).await?.into_inner())
+    }
+
+    /// Those of all VMs if `vm` is empty.
+    pub(crate) async fn read_snapshots(&self, vm: String) -> Result<Vec<v1::Snapshot>, Status> {
+        Ok(self.snapshots().list(v1::ListSnapshotsRequest { vm, stale: true }).await?.into_inner().snapshots)
+    }
+
+    /// Those of all VMs if `vm` is empty.
+    pub(crate) async fn read_operations(&self, vm: String) -> Result<Vec<v1::Operation>, Status> {
+        let request = v1::ListOperationsRequest { vm, stale: true };
+        Ok(self.operations().list(request).await?.into_inner().operations)
+    }
+}
+
 impl Service<Request<Body>> for Api {
     type Response = Response<Body>;
     type Error = Status;

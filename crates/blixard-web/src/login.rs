@@ -112,12 +112,8 @@ pub(crate) fn redirect(url: &PublicUrl, page: &str) -> Redirect {
 
 pub(crate) async fn sign_out(dashboard: &Dashboard, session: &BrowserSession, request: Request) -> Response {
     if let Err(status) = session.check_form(request).await {
-        return layout::standalone(
-            &dashboard.url,
-            StatusCode::FORBIDDEN,
-            "Sign out",
-            &widget::error(&status),
-        );
+        let content = widget::error(&status);
+        return layout::standalone(&dashboard.url, StatusCode::FORBIDDEN, "Sign out", &content);
     }
     dashboard.sessions.end(session);
     ([(SET_COOKIE, cookie(&dashboard.url, None))], redirect(&dashboard.url, "login")).into_response()
@@ -128,12 +124,8 @@ pub(crate) fn required(dashboard: &Dashboard, request: &Request) -> Response {
     let next = if request.method() == Method::GET { request.uri().to_string() } else { String::new() };
     let ended =
         Status::unauthenticated("your session has ended: it has expired, or the daemon has restarted");
-    form(
-        dashboard,
-        StatusCode::UNAUTHORIZED,
-        &next,
-        crate::session::has_cookie(request.headers()).then_some(&ended),
-    )
+    let error = crate::session::has_cookie(request.headers()).then_some(&ended);
+    form(dashboard, StatusCode::UNAUTHORIZED, &next, error)
 }
 
 pub(crate) fn form(

@@ -46,7 +46,10 @@ impl PublicUrl {
     fn parse(text: &str) -> Option<Self> {
         // These characters need no escaping in a cookie or a redirect.
         let is_plain = text.chars().all(|char| char.is_ascii_alphanumeric() || "-._~/:[]".contains(char));
-        let uri: Uri = text.parse().ok().filter(|_| is_plain)?;
+        if !is_plain {
+            return None;
+        }
+        let uri: Uri = text.parse().ok()?;
         let (is_https, default_port) = match uri.scheme_str()? {
             "http" => (false, 80),
             "https" => (true, 443),

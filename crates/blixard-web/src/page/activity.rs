@@ -10,7 +10,7 @@ use super::{Context, Page, PageResult, Visit};
 use crate::view::format::{self, message};
 use crate::view::listing::PAGE_SIZE;
 use crate::view::status::{BAD, GOOD, IDLE, badge};
-use crate::view::widget::{self, cells, node_link, vm_link};
+use crate::view::widget::{self, cells};
 
 const RECENT_EVENTS: u32 = 6;
 const AUDITED_CALLS: u32 = 1000;
@@ -62,14 +62,8 @@ pub(super) async fn audit(visit: Context) -> PageResult {
             "refused" | "failed" => BAD,
             _ => IDLE,
         };
-        cells![
-            call.action,
-            format::time(call.at_ms),
-            call.user,
-            badge(tone, &call.result),
-            call.object,
-            message(&call.detail)
-        ]
+        let result = badge(tone, &call.result);
+        cells![call.action, format::time(call.at_ms), call.user, result, call.object, message(&call.detail)]
     });
     let table = widget::table(["Action", "Time", "User", "Result", "Object", "Detail"], rows);
     let content = html! {

@@ -1,14 +1,12 @@
 //! The status of backups, the recent operations, and the snapshots.
 
-use blixard_api::v1::{
-    BackupStatus, BackupStatusRequest, BackupStatusResponse, ListOperationsRequest, ListSnapshotsRequest,
-    Operation, OperationStatus, Snapshot,
+use blixard_api::v1::{BackupStatus, Operation, OperationStatus, Snapshot};
+use blixard_api::view::{
+    Label as _, backup_reason, operation_note, operation_status, snapshot_note, snapshot_size,
 };
-use blixard_api::view::{Label as _, operation_note, operation_status, snapshot_note, snapshot_size};
 use maud::{Markup, html};
 
 use super::{Context, Page, PageResult};
-use crate::Api;
 use crate::view::format::{message, time};
 use crate::view::status::{self, BUSY, badge};
 use crate::view::widget::{self, cells, node_link, optional, vm_link};
@@ -18,19 +16,9 @@ const OPERATIONS_SHOWN: usize = 20;
 
 pub(super) async fn show(visit: Context) -> PageResult {
     let api = visit.api();
-    let backups = backup_statuses(api).await?;
-    let operations = api
-        .operations()
-        .list(ListOperationsRequest { stale: true, ..Default::default() })
-        .await?
-        .into_inner()
-        .operations;
-    let snapshots = api
-        .snapshots()
-        .list(ListSnapshotsRequest { stale: true, ..Default::default() })
-        .await?
-        .into_inner()
-        .snapshots;
+    let backups = api.read_backup_statuses().await?;
+    let operations = api.read_operations(String::new()).await?;
+    let snapshots = api.read_snapshots(String::new()).await?;
     let backups: Vec<_> = backups.cluster.into_iter().chain(backups.vms).collect();
 
     let listing = &visit.listing;
@@ -58,12 +46,6 @@ pub(super) async fn show(visit: Context) -> PageResult {
     Ok(Page::new("Backups and snapshots", content))
 }
 
-pub(super) async fn backup_statuses(api: &Api) -> Result<BackupStatusResponse, tonic::Status> {
-    let mut client = api.volume_backups();
-    let request = BackupStatusRequest { stale: true };
-    Ok(client.status(request).await?.into_inner())
-}
-
 pub(super) fn backup_table(backups: &[&BackupStatus]) -> Markup {
     let rows = backups.iter().map(|backup| {
         let name = if backup.vm.is_empty() {
@@ -72,17 +54,9 @@ pub(super) fn backup_table(backups: &[&BackupStatus]) -> Markup {
             html! { a.name href={ "vms/" (backup.vm) "/backups" } { (widget::vm_name(&backup.vm)) } }
         };
         let (last, next) = (optional(backup.last_at_ms.map(time)), optional(backup.next_at_ms.map(time)));
-        let checks = backup.checks.clone().unwrap_or_default();
-        let reason = message(if backup.reason.is_empty() { &checks.reason } else { &backup.reason });
-        cells![
-            name,
-            status::of(backup.health()),
-            backup.repository,
-            last,
-            next,
-            optional(checks.verified_at_ms.map(time)),
-            reason
-        ]
+        let verified = optional(backup.checks.as_ref().and_then(|checks| checks.verified_at_ms).map(time));
+        let reason = message(backup_reason(backup));
+        cells![name, status::of(backup.health()), backup.repository, last, next, verified, reason]
     });
     widget::table(["VM", "Status", "Repository", "Last", "Next", "Verified", "Reason"], rows)
 }
@@ -94,13 +68,8 @@ pub(super) fn operation_table(operations: &[&Operation]) -> Markup {
             ended => status::of(ended),
         };
         let kind = format!("{} {}", operation.kind().label(), operation.id);
-        cells![
-            vm_link(&operation.vm),
-            status,
-            kind,
-            time(operation.started_at_ms),
-            message(&operation_note(operation))
-        ]
+        let note = message(&operation_note(operation));
+        cells![vm_link(&operation.vm), status, kind, time(operation.started_at_ms), note]
     });
     widget::table(["VM", "Status", "Operation", "Started", "Note"], rows)
 }
@@ -109,15 +78,9 @@ fn snapshot_table(snapshots: &[&Snapshot]) -> Markup {
     let rows = snapshots.iter().map(|snapshot| {
         let vm = vm_link(&snapshot.vm);
         let size = snapshot_size(snapshot);
-        cells![
-            vm,
-            snapshot.name,
-            time(snapshot.taken_at_ms),
-            optional(snapshot.generation),
-            size,
-            node_link(&snapshot.node),
-            snapshot_note(snapshot)
-        ]
+        let taken = time(snapshot.taken_at_ms);
+        let node = node_link(&snapshot.node);
+        cells![vm, snapshot.name, taken, optional(snapshot.generation), size, node, snapshot_note(snapshot)]
     });
     widget::table(["VM", "Snapshot", "Taken", "Generation", "Size", "Node", "Note"], rows)
 }

@@ -2,8 +2,7 @@
 
 use axum::extract::Path;
 use blixard_api::v1::{
-    DeploymentRecord, DeploymentStatus, DeploymentStep, GetDeploymentRequest, ListDeploymentsRequest,
-    VmSummary,
+    DeploymentRecord, DeploymentStatus, DeploymentStep, ListDeploymentsRequest, VmSummary,
 };
 use blixard_api::view::{Label as _, flake_of, short_commit, time_taken};
 use maud::{Markup, html};
@@ -15,12 +14,6 @@ use crate::view::format::{self, message};
 use crate::view::status;
 use crate::view::widget::{self, cells, optional, vm_link, vm_name};
 
-/// Newest first.
-async fn records(visit: &Visit) -> Result<Vec<DeploymentRecord>, Status> {
-    let request = ListDeploymentsRequest { stale: true, ..Default::default() };
-    Ok(visit.api().deployments().list(request).await?.into_inner().deployments)
-}
-
 fn progress(record: &DeploymentRecord) -> Markup {
     html! {
         .meter {
@@ -31,16 +24,11 @@ fn progress(record: &DeploymentRecord) -> Markup {
 }
 
 pub(super) async fn list(visit: Context) -> PageResult {
-    let all = records(&visit).await?;
+    let request = ListDeploymentsRequest { stale: true, ..Default::default() };
+    let all = visit.api().deployments().list(request).await?.into_inner().deployments;
     let text = |record: &DeploymentRecord| {
-        format!(
-            "#{} {} {} {} {}",
-            record.number,
-            flake_of(record),
-            record.commit,
-            record.by,
-            record.status().label()
-        )
+        let DeploymentRecord { number, commit, by, .. } = record;
+        format!("#{number} {} {commit} {by} {}", flake_of(record), record.status().label())
     };
     let (shown, total) = visit.listing.select(&all, text);
     let rows = shown.iter().map(|record| {
@@ -64,8 +52,7 @@ pub(super) async fn list(visit: Context) -> PageResult {
 }
 
 pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult {
-    let mut record =
-        visit.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?.into_inner();
+    let mut record = visit.api().read_deployment(number).await?;
     record.steps.sort_by_key(|step| step.wave.max(1));
     let rollbacks = rollbacks(&visit, &record).await;
     let (steps, total) =
@@ -98,8 +85,7 @@ pub(super) async fn show(visit: Context, Path(number): Path<u64>) -> PageResult 
 
 /// The part of a deployment that concerns these VMs, with the controls of the whole deployment while it is in progress.
 pub(super) async fn rollout(visit: &Visit, number: u64, vms: &[&VmSummary]) -> Result<Markup, Status> {
-    let record =
-        visit.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?.into_inner();
+    let record = visit.api().read_deployment(number).await?;
     let mut steps: Vec<_> =
         record.steps.iter().filter(|step| vms.iter().any(|vm| vm.vm == step.vm)).collect();
     steps.sort_by_key(|step| step.wave.max(1));

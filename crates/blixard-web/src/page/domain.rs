@@ -10,9 +10,7 @@ use crate::view::status::{BAD, WARNING, badge, of_share};
 use crate::view::widget::{self, cells, optional, url_link, vm_name};
 
 pub(super) async fn list(visit: Context) -> PageResult {
-    let mut client = visit.api().network();
-    let request = ListDomainsRequest { stale: true };
-    let listed = client.list_domains(request).await?.into_inner();
+    let listed = visit.api().network().list_domains(ListDomainsRequest { stale: true }).await?.into_inner();
     let (shown, total) = visit.listing.select(&listed.domains, |site| format!("{} {}", site.domain, site.vm));
     let table = widget::table(
         ["URL", "Healthy", "VM", "Clients", "Certificate", "Expires", "Problem"],

@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use blixard_api::v1::{
-    BuildLogRequest, FailedBuild, GitopsRepository, GitopsStatus, ListFailedBuildsRequest, ListGitopsRequest,
+    BuildLogRequest, FailedBuild, GitopsRepository, GitopsStatus, ListFailedBuildsRequest,
 };
 use blixard_api::view::{lines, short_commit};
 use maud::{Markup, html};
@@ -16,7 +16,7 @@ use crate::view::widget::{self, cells, optional};
 const BUILDS_SHOWN: usize = 10;
 
 pub(super) async fn list(visit: Context) -> PageResult {
-    let all = visit.api().gitops().list(ListGitopsRequest { stale: true }).await?.into_inner().repositories;
+    let all = visit.api().read_repositories().await?;
     let builds =
         visit.api().builds().list(ListFailedBuildsRequest { stale: true }).await?.into_inner().builds;
     let (shown, total) = visit
@@ -77,13 +77,8 @@ fn repository_row(visit: &Visit, repository: &GitopsRepository, builds: &[Failed
 }
 
 fn build_row(visit: &Visit, build: &FailedBuild) -> [Markup; 5] {
-    cells![
-        build_link(visit, build),
-        time(build.at_ms),
-        short_commit(&build.commit),
-        build.by,
-        plain(&build.reason)
-    ]
+    let link = build_link(visit, build);
+    cells![link, time(build.at_ms), short_commit(&build.commit), build.by, plain(&build.reason)]
 }
 
 pub(super) async fn log(visit: Context, Path(number): Path<u64>) -> PageResult {

@@ -5,7 +5,7 @@ pub(super) mod logs;
 use std::collections::BTreeMap;
 
 use axum::extract::Path;
-use blixard_api::v1::{GetVmRequest, GroupSummary, SearchGroupsRequest, Vm};
+use blixard_api::v1::{GroupSummary, SearchGroupsRequest, Vm};
 use blixard_api::view::short_commit;
 use blixard_model::VmId;
 use blixard_model::legacy::labels::is_reserved;
@@ -80,20 +80,12 @@ impl GroupPage {
         let id = format!("{tenant}/{name}").parse().map_err(|_| no_such_page())?;
         let group = find(visit, &id).await?;
         let first = match group.vms.first() {
-            Some(vm) => {
-                visit.api().vms().get(GetVmRequest { vm: vm.vm.clone(), stale: true }).await?.into_inner()
-            }
+            Some(vm) => visit.api().read_vm(vm.vm.clone()).await?,
             None => Vm::default(),
         };
         let may_read_logs = visit.may_read_logs(&group.group);
-        Ok(Self {
-            id,
-            health: health(visit, &group),
-            group,
-            spec: serde_json::from_str(&first.spec).unwrap_or_default(),
-            first,
-            may_read_logs,
-        })
+        let spec = serde_json::from_str(&first.spec).unwrap_or_default();
+        Ok(Self { id, health: health(visit, &group), group, spec, first, may_read_logs })
     }
 
     /// Puts the content of a tab below the group's heading. `command` is the equivalent one, without the group's name.

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use blixard_api::hint::with_hint;
-use blixard_api::v1::{DeploymentRecord, GetDeploymentRequest, ListGitopsRequest};
+use blixard_api::v1::DeploymentRecord;
 use blixard_model::VmId;
 use maud::{Markup, html};
 use tonic::Status;
@@ -33,10 +33,8 @@ impl Visit {
     /// Refuses the confirmation of an action that no page would link to, because its address can be typed or shared.
     pub(super) async fn check_allowed(&self, action: &Action) -> Result<(), Status> {
         if !self.health.stale.is_empty() {
-            return Err(with_hint(
-                Status::unavailable(&self.health.stale),
-                "the overview says how to end the outage",
-            ));
+            let hint = "the overview says how to end the outage";
+            return Err(with_hint(Status::unavailable(&self.health.stale), hint));
         }
         if self.may_run(action) && self.may_control_subject(action).await? {
             return Ok(());
@@ -51,15 +49,10 @@ impl Visit {
             | Action::Resume(number)
             | Action::Abort(number)
             | Action::Undo(number)
-            | Action::RollBackTo(number) => {
-                let record =
-                    self.api().deployments().get(GetDeploymentRequest { number, stale: true }).await?;
-                Ok(self.may_control(record.get_ref()))
-            }
+            | Action::RollBackTo(number) => Ok(self.may_control(&self.api().read_deployment(number).await?)),
             Action::Sync(ref name) | Action::ResumeGitops(ref name) => {
-                let listed = self.api().gitops().list(ListGitopsRequest { stale: true }).await?.into_inner();
-                let repository =
-                    listed.repositories.iter().find(|repository| repository.name == name.as_str());
+                let listed = self.api().read_repositories().await?;
+                let repository = listed.iter().find(|repository| repository.name == name.as_str());
                 Ok(repository.map_or(self.user.admin, |repository| !repository.control_denied))
             }
             _ => Ok(true),

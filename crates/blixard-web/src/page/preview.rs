@@ -1,10 +1,8 @@
 //! Asks the server what an action would do, with the same dry runs as the CLI.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use blixard_api::v1::{
-    ExplainVmRequest, GenerationOutcome, GetDeploymentRequest, GetVmRequest, MoveVmRequest,
-    MoveVolumesRequest, Restore, RestoreSnapshotRequest, SearchVmsRequest, Vm,
+    ExplainVmRequest, GenerationOutcome, MoveVmRequest, MoveVolumesRequest, Restore, RestoreSnapshotRequest,
+    SearchVmsRequest,
 };
 use blixard_api::view::{
     backups_left_behind, drain_target, flake_of, move_route, restore_preview, rollback_preview,
@@ -13,8 +11,8 @@ use blixard_model::VmId;
 use tonic::{Response, Status};
 
 use super::Visit;
-use super::data::backup_statuses;
-use crate::action::{Action, Shown, restore_backup, snapshot_restore};
+use crate::action::{Action, Shown, restore_backup, snapshot_restore, volume_moves};
+use crate::view::format::now_ms;
 use crate::view::listing::PAGE_SIZE;
 
 #[derive(Default)]
@@ -39,18 +37,11 @@ pub(super) async fn of(visit: &Visit, action: &Action) -> Result<Preview, Status
         Action::Move(vm) => moved(visit, vm).await,
         Action::Drain(node) => staying(visit, node.as_str()).await.map(Preview::from),
         Action::MoveVolumes(node) => {
-            let request = MoveVolumesRequest {
-                node: node.to_string(),
-                max_parallel: 1,
-                dry_run: true,
-                ..Default::default()
-            };
+            let request = MoveVolumesRequest { dry_run: true, ..volume_moves(node) };
             let vms = visit.api().operations().move_volumes(request).await?.into_inner().vms;
-            let mut lines: Vec<_> = vms
-                .iter()
-                .filter(|vm| vm.operation.is_none())
-                .map(|vm| format!("{} would stay: {}", vm.vm, vm.reason))
-                .collect();
+            let staying = vms.iter().filter(|vm| vm.operation.is_none());
+            let mut lines: Vec<_> =
+                staying.map(|vm| format!("{} would stay: {}", vm.vm, vm.reason)).collect();
             lines.extend(backups_left(visit, |id| vms.iter().any(|vm| vm.vm == id && !vm.blocked)).await);
             Ok(lines.into())
         }
@@ -65,9 +56,12 @@ pub(super) async fn of(visit: &Visit, action: &Action) -> Result<Preview, Status
                 newest: preview.shown.map(|shown| shown.newest),
                 ..Shown::default()
             };
-            let flake =
-                preview.deployment.as_ref().filter(|_| matches!(action, Action::Undo(_))).map(flake_of);
-            let command = flake.and_then(|flake| shlex::try_join(["blixard", "rollback", flake]).ok());
+            let command = match (action, &preview.deployment) {
+                (Action::Undo(_), Some(record)) => {
+                    shlex::try_join(["blixard", "rollback", flake_of(record)]).ok()
+                }
+                _ => None,
+            };
             Ok(Preview { lines: lines.collect(), shown, command })
         }
         Action::RestoreSnapshot(vm, name) => {
@@ -79,27 +73,17 @@ pub(super) async fn of(visit: &Visit, action: &Action) -> Result<Preview, Status
         }
         Action::RestoreBackup(vm, id) => restore_backup(visit.api(), vm, id, true).await.map(restored),
         Action::Abort(number) => {
-            let request = GetDeploymentRequest { number: *number, stale: true };
-            let record = visit.api().deployments().get(request).await?.into_inner();
+            let record = visit.api().read_deployment(*number).await?;
             if record.ended_at_ms.is_some() {
                 return Err(Status::failed_precondition(format!("deployment {number} has ended")));
             }
             let first = record.reason.is_empty();
             Ok(Preview { shown: Shown { first, ..Shown::default() }, ..Preview::default() })
         }
-        Action::Snapshot(vm) => unless_blocked(get(visit, vm).await?.snapshot_obstacle),
-        Action::BackUp(vm) => unless_blocked(get(visit, vm).await?.backup_obstacle),
+        Action::Snapshot(vm) => unless_blocked(visit.api().read_vm(vm.to_string()).await?.snapshot_obstacle),
+        Action::BackUp(vm) => unless_blocked(visit.api().read_vm(vm.to_string()).await?.backup_obstacle),
         _ => Ok(Preview::default()),
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "only for the age in a preview")]
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().saturating_mul(1000))
-}
-
-async fn get(visit: &Visit, vm: &VmId) -> Result<Vm, Status> {
-    Ok(visit.api().vms().get(GetVmRequest { vm: vm.to_string(), stale: true }).await?.into_inner())
 }
 
 fn unless_blocked(obstacle: String) -> Result<Preview, Status> {
@@ -107,7 +91,7 @@ fn unless_blocked(obstacle: String) -> Result<Preview, Status> {
 }
 
 async fn generation(visit: &Visit, vm: &VmId, number: u64) -> Result<Vec<String>, Status> {
-    let vm = get(visit, vm).await?;
+    let vm = visit.api().read_vm(vm.to_string()).await?;
     let generation = vm.generations.iter().find(|generation| generation.number == number);
     let problem = match generation.map(blixard_api::v1::Generation::outcome) {
         Some(GenerationOutcome::Failed) => "has failed before",
@@ -128,15 +112,12 @@ async fn moved(visit: &Visit, vm: &VmId) -> Result<Preview, Status> {
         lines.push(format!("It cannot move live, because {}.", plan.why_not_live));
     }
     lines.extend(backups_left(visit, |id| id == operation.vm).await);
-    Ok(Preview {
-        lines,
-        shown: Shown { node: operation.to_node.parse().ok(), ..Shown::default() },
-        command: None,
-    })
+    let shown = Shown { node: operation.to_node.parse().ok(), ..Shown::default() };
+    Ok(Preview { lines, shown, command: None })
 }
 
 async fn backups_left(visit: &Visit, is_moved: impl Fn(&str) -> bool) -> Vec<String> {
-    let statuses = backup_statuses(visit.api()).await.unwrap_or_default().vms;
+    let statuses = visit.api().read_backup_statuses().await.unwrap_or_default().vms;
     statuses.iter().filter(|status| is_moved(&status.vm)).filter_map(backups_left_behind).collect()
 }
 

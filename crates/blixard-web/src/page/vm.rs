@@ -11,7 +11,7 @@ use std::sync::Arc;
 use axum::RequestPartsExt as _;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
-use blixard_api::v1::{Desired, GetVmRequest, SearchVmsRequest, Vm, VmStatus, VmSummary};
+use blixard_api::v1::{Desired, SearchVmsRequest, Vm, VmStatus, VmSummary};
 use blixard_api::view::mebibytes;
 use maud::{Markup, html};
 use serde_json::Value;
@@ -45,15 +45,9 @@ pub(super) async fn table(visit: &Visit, node: &str, empty: &Markup) -> Result<M
 pub(super) fn summaries<'a>(visit: &Visit, vms: impl IntoIterator<Item = &'a VmSummary>) -> Markup {
     let rows = vms.into_iter().map(|vm| {
         let size = format!("{} vCPU · {}", vm.vcpus, mebibytes(vm.memory_mib));
-        cells![
-            vm_link(&vm.vm),
-            visit.vm_badge(&vm.vm, vm.status(), vm.host_down),
-            node_link(&vm.node),
-            vm.generation,
-            size,
-            vm.address,
-            message(&vm.reason)
-        ]
+        let status = visit.vm_badge(&vm.vm, vm.status(), vm.host_down);
+        let detail = message(&vm.reason);
+        cells![vm_link(&vm.vm), status, node_link(&vm.node), vm.generation, size, vm.address, detail]
     });
     widget::table(["VM", "Status", "Node", "Generation", "Size", "Address", "Detail"], rows)
 }
@@ -83,12 +77,7 @@ impl FromRequestParts<()> for VmPage {
     async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, PageError> {
         let (visit, Path((tenant, name))): (Context, Path<(String, String)>) =
             parts.extract().await.map_err(|_| no_such_page())?;
-        let vm = visit
-            .api()
-            .vms()
-            .get(GetVmRequest { vm: format!("{tenant}/{name}"), stale: true })
-            .await?
-            .into_inner();
+        let vm = visit.api().read_vm(format!("{tenant}/{name}")).await?;
         let may_be_down = visit.health.nodes_down > 0 && vm.running_generation.is_some();
         let is_host_down = may_be_down && node::find(&visit, &vm.node).await.is_ok_and(|host| host.down);
         let can_move = match vm.vm.parse().map(Action::Move) {
@@ -97,13 +86,8 @@ impl FromRequestParts<()> for VmPage {
             }
             _ => false,
         };
-        Ok(Self {
-            can_move,
-            spec: serde_json::from_str(&vm.spec).unwrap_or_default(),
-            vm,
-            visit: visit.0,
-            is_host_down,
-        })
+        let spec = serde_json::from_str(&vm.spec).unwrap_or_default();
+        Ok(Self { visit: visit.0, vm, spec, is_host_down, can_move })
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_api::v1::{
-    Allocation, ListVolumesRequest, UsageRequest, UsageResponse, Volume, VolumeState, VolumeUsage,
-};
+use blixard_api::v1::{Allocation, UsageRequest, UsageResponse, Volume, VolumeState, VolumeUsage};
 use blixard_api::view::{Label as _, mebibytes, size, volume_usage, volume_use};
 use blixard_model::Backing;
 use maud::{Markup, html};
@@ -15,8 +13,7 @@ use crate::view::status::{BAD, BUSY, Badge, GOOD, IDLE, WARNING, badge};
 use crate::view::widget::{self, cells, node_link, vm_name};
 
 pub(super) async fn list(visit: Context) -> PageResult {
-    let request = ListVolumesRequest { stale: true, ..Default::default() };
-    let all = visit.api().volumes().list(request).await?.into_inner().volumes;
+    let all = visit.api().read_volumes().await?;
     let (shown, total) = visit
         .listing
         .select(&all, |volume| format!("{} {} {}", volume.volume, volume.node, status(volume).text));
@@ -34,16 +31,14 @@ pub(super) async fn table(visit: &Visit, shown: &[&Volume]) -> Markup {
     let nodes = shown.iter().filter(|volume| volume.in_use).map(|volume| volume.node.clone()).collect();
     let measured = volume_usage(measure(visit, nodes).await);
     let rows = shown.iter().map(|volume| {
-        let name = html! {
-            @if let Some((vm, _)) = volume.volume.split_once(':').filter(|_| volume.wanted) {
-                a.name href={ "vms/" (vm) } { (vm_name(&volume.volume)) }
-            } @else {
-                (vm_name(&volume.volume))
+        let name = match volume.volume.split_once(':') {
+            Some((vm, _)) if volume.wanted => {
+                html! { a.name href={ "vms/" (vm) } { (vm_name(&volume.volume)) } }
             }
+            _ => html! { (vm_name(&volume.volume)) },
         };
-        let used = widget::optional(
-            measured.get(&volume.volume).filter(|_| volume.in_use).map(|usage| meter("Used", usage)),
-        );
+        let usage = if volume.in_use { measured.get(&volume.volume) } else { None };
+        let used = widget::optional(usage.map(|usage| meter("Used", usage)));
         let (place, image) = match volume.rbd_image.as_str() {
             "" => (node_link(&volume.node), volume.image.as_str()),
             image => (maud::html! { "Ceph" }, image),

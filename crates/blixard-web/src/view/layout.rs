@@ -65,12 +65,8 @@ fn brand() -> Markup {
 
 /// A page for a browser without a session.
 pub(crate) fn standalone(url: &PublicUrl, status: StatusCode, title: &str, content: &Markup) -> Response {
-    document(
-        url,
-        status,
-        title,
-        &html! { main.standalone { (brand()) .card.panel { h1 { (title) } (content) } } },
-    )
+    let body = html! { main.standalone { (brand()) .card.panel { h1 { (title) } (content) } } };
+    document(url, status, title, &body)
 }
 
 pub(crate) fn framed(visit: &Visit, page: &Page) -> Response {
@@ -101,7 +97,7 @@ fn sidebar(visit: &Visit, page: &Page) -> Markup {
                 @for (path, name, shape) in SECTIONS {
                     a href={ "./" (path) } aria-current=[(current == Some(path)).then_some("page")] {
                         (icon(shape)) (name)
-                        @if let Some(worst) = visit.health.problems.first().filter(|_| path.is_empty()) {
+                        @if let ("", Some(worst)) = (path, visit.health.problems.first()) {
                             span.count.(status::severity(worst.severity()).tone) {
                                 (visit.health.problems_total) span.hidden-label { " to check" }
                             }

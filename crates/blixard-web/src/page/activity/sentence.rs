@@ -3,7 +3,8 @@
 use blixard_api::v1::Event;
 use maud::{Markup, html};
 
-use super::{message, node_link, vm_link};
+use crate::view::format::message;
+use crate::view::widget::{node_link, vm_link};
 
 /// The detail follows a sentence that has no place for it.
 const SENTENCES: &[(&str, &str)] = &[

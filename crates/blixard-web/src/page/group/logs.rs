@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::GroupPage;
 use crate::error::within;
-use crate::page::vm::access::{journal_command, journal_subject, labelled_line, read_journal};
+use crate::page::vm::access::{journal_command, journal_form, journal_subject, labelled_line, read_journal};
 use crate::page::{Context, PART_TIMEOUT, Page, PageResult, Visit};
 use crate::view::format::message;
 use crate::view::widget::{self, vm_link};
@@ -91,10 +91,7 @@ fn toolbar(page: &GroupPage, unit: Option<&str>) -> Markup {
                 @if total > REPLICAS_MAX { " of the first " (REPLICAS_MAX) " of " (total) " replicas" } ", in UTC"
             }
             @if page.spec.get("agent").is_some_and(|agent| !agent.is_null()) {
-                form.actions action={ "groups/" (page.id.to_string()) "/logs" } {
-                    input #unit name="unit" value=[unit] placeholder="All units, or one such as nginx" aria-label="systemd unit";
-                    button.button { "Show journal" }
-                }
+                (journal_form(&format!("groups/{}/logs", page.id), unit))
             }
         }
     }

@@ -52,12 +52,7 @@ pub(crate) async fn logs(page: VmPage, Query(source): Query<VmLogQuery>) -> Page
     let content = html! {
         .toolbar #source {
             span.muted { "The last " (LINES) " lines of " (subject) ", in UTC" }
-            @if page.has_agent() {
-                form.actions action={ "vms/" (page.vm.vm) "/logs" } {
-                    input #unit name="unit" value=[unit] placeholder="All units, or one such as nginx" aria-label="systemd unit";
-                    button.button { "Show journal" }
-                }
-            }
+            @if page.has_agent() { (journal_form(&format!("vms/{}/logs", page.vm.vm), unit)) }
         }
         @match &lines {
             Ok(lines) if lines.is_empty() => (widget::empty("No output", "New lines appear here as the guest writes them.")),
@@ -71,12 +66,8 @@ pub(crate) async fn logs(page: VmPage, Query(source): Query<VmLogQuery>) -> Page
 }
 
 async fn read_console(page: &VmPage) -> Result<Vec<Markup>, Status> {
-    let request = LogsRequest {
-        vm: page.vm.vm.clone(),
-        tail: Some(LINES),
-        earlier_hosts: true,
-        ..LogsRequest::default()
-    };
+    let vm = page.vm.vm.clone();
+    let request = LogsRequest { vm, tail: Some(LINES), earlier_hosts: true, ..LogsRequest::default() };
     let lines = page.visit.api().vms().logs(request).await?.into_inner();
     lines.map_ok(|console| line(console.at_ms, &console.text)).try_collect().await
 }
@@ -99,6 +90,16 @@ async fn read_run(page: &VmPage, run: u64) -> Result<Vec<Markup>, Status> {
         lines.push_back(console);
     }
     Ok(lines.iter().map(|console| line(console.at_ms, &console.text)).collect())
+}
+
+/// The form that selects a unit's journal on the page at `path`.
+pub(crate) fn journal_form(path: &str, unit: Option<&str>) -> Markup {
+    html! {
+        form.actions action=(path) {
+            input #unit name="unit" value=[unit] placeholder="All units, or one such as nginx" aria-label="systemd unit";
+            button.button { "Show journal" }
+        }
+    }
 }
 
 pub(crate) fn journal_subject(unit: &str) -> &str {

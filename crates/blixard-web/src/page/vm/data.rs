@@ -1,15 +1,12 @@
 //! A VM's volumes, snapshots and backups.
 
-use blixard_api::v1::{
-    BackupStatus, ListOperationsRequest, ListSnapshotsRequest, ListVolumesRequest, Snapshot, VolumeBackup,
-};
+use blixard_api::v1::{BackupStatus, Snapshot};
 use blixard_api::view::{short_backup_id, size, snapshot_note, snapshot_size, utc};
 use maud::{Markup, html};
 
 use super::VmPage;
-use crate::Api;
 use crate::action::backups_of;
-use crate::page::data::{backup_statuses, backup_table, operation_table};
+use crate::page::data::{backup_table, operation_table};
 use crate::page::{PageResult, Visit, volume};
 use crate::view::format::{message, time};
 use crate::view::widget::{self, cells, optional};
@@ -18,27 +15,12 @@ const OPERATIONS_SHOWN: usize = 5;
 
 pub(crate) async fn show(page: VmPage) -> PageResult {
     let (api, vm) = (page.visit.api(), &page.vm.vm);
-    let volumes = api
-        .volumes()
-        .list(ListVolumesRequest { stale: true, ..Default::default() })
-        .await?
-        .into_inner()
-        .volumes;
+    let volumes = api.read_volumes().await?;
     let volumes: Vec<_> =
         volumes.iter().filter(|volume| volume.volume.split(':').next() == Some(vm)).collect();
-    let snapshots = api
-        .snapshots()
-        .list(ListSnapshotsRequest { vm: vm.clone(), stale: true })
-        .await?
-        .into_inner()
-        .snapshots;
-    let operations = api
-        .operations()
-        .list(ListOperationsRequest { vm: vm.clone(), stale: true })
-        .await?
-        .into_inner()
-        .operations;
-    let statuses = backup_statuses(api).await?.vms;
+    let snapshots = api.read_snapshots(vm.clone()).await?;
+    let operations = api.read_operations(vm.clone()).await?;
+    let statuses = api.read_backup_statuses().await?.vms;
     let volumes = volume::table(&page.visit, &volumes).await;
     let snapshot_rows = snapshots.iter().rev().map(|snapshot| snapshot_row(&page.visit, snapshot));
     let content = html! {
@@ -87,13 +69,9 @@ fn snapshot_row(visit: &Visit, snapshot: &Snapshot) -> [Markup; 6] {
     ]
 }
 
-async fn list_backups(api: &Api, vm: &str) -> Result<Vec<VolumeBackup>, tonic::Status> {
-    Ok(api.volume_backups().list(backups_of(&vm)).await?.into_inner().backups)
-}
-
 pub(crate) async fn backups(page: VmPage) -> PageResult {
     let vm = &page.vm.vm;
-    let statuses = backup_statuses(page.visit.api()).await.unwrap_or_default().vms;
+    let statuses = page.visit.api().read_backup_statuses().await.unwrap_or_default().vms;
     let status = statuses.iter().find(|status| status.vm == *vm);
     // Listing opens the repository, so an update keeps the list.
     let list = if page.visit.is_update { Markup::default() } else { backup_list(&page, status).await };
@@ -114,33 +92,29 @@ async fn backup_list(page: &VmPage, status: Option<&BackupStatus>) -> Markup {
         ),
         None => widget::empty("No backups yet", "The first backup creates the repository."),
     };
-    match list_backups(page.visit.api(), vm).await {
-        Err(status) => widget::error(&status),
-        Ok(mut backups) => {
-            backups.reverse();
-            let (shown, total) = listing.select(&backups, |backup| backup.id.clone());
-            let rows = shown.iter().map(|backup| {
-                let notes = [
-                    backup.pinned.then_some("pinned"),
-                    (!backup.of_this_cluster).then_some("of another cluster"),
-                ];
-                let subject = format!("{vm}/{}", backup.id);
-                cells![
-                    short_backup_id(&backup.id),
-                    utc(backup.taken_at_ms),
-                    size(backup.added_bytes),
-                    backup.data.join(", "),
-                    optional(backup.verified_at_ms.map(time)),
-                    notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
-                    html! {
-                        (page.visit.action("Verify", "verify", &subject)) " "
-                        (page.visit.action("Restore", "restore-backup", &subject))
-                    }
-                ]
-            });
-            let table =
-                widget::table(["Backup", "Taken", "Added", "Data", "Verified", "Note", "Action"], rows);
-            listing.results(total, &table, &empty)
-        }
-    }
+    let mut backups = match page.visit.api().volume_backups().list(backups_of(vm)).await {
+        Ok(listed) => listed.into_inner().backups,
+        Err(status) => return widget::error(&status),
+    };
+    backups.reverse();
+    let (shown, total) = listing.select(&backups, |backup| backup.id.clone());
+    let rows = shown.iter().map(|backup| {
+        let notes =
+            [backup.pinned.then_some("pinned"), (!backup.of_this_cluster).then_some("of another cluster")];
+        let subject = format!("{vm}/{}", backup.id);
+        cells![
+            short_backup_id(&backup.id),
+            utc(backup.taken_at_ms),
+            size(backup.added_bytes),
+            backup.data.join(", "),
+            optional(backup.verified_at_ms.map(time)),
+            notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
+            html! {
+                (page.visit.action("Verify", "verify", &subject)) " "
+                (page.visit.action("Restore", "restore-backup", &subject))
+            }
+        ]
+    });
+    let table = widget::table(["Backup", "Taken", "Added", "Data", "Verified", "Note", "Action"], rows);
+    listing.results(total, &table, &empty)
 }

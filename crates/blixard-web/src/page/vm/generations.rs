@@ -38,7 +38,7 @@ pub(crate) async fn list(page: VmPage) -> Page {
             @if !generation.commit.is_empty() { code { (short_commit(&generation.commit)) } }
         };
         let outcome = Some(generation.outcome()).filter(|outcome| *outcome != GenerationOutcome::Unspecified);
-let outcome = optional(outcome.map(status::of));
+        let outcome = optional(outcome.map(status::of));
         cells![generation.number, state, outcome, deployment, format::time(generation.at_ms), generation.by, optional(closure_size), actions]
     });
     let table = widget::table(
@@ -62,11 +62,8 @@ pub(crate) async fn diff(page: VmPage, Query(Range { from, to }): Query<Range>) 
         let diff = page.visit.api().deploy().diff(DiffRequest { vm: page.vm.vm.clone(), from, to }).await;
         diff.map_or_else(|status| widget::error(&status), |diff| changes(diff.get_ref()))
     };
-    page.tab(
-        "Generations",
-        "blixard vm history",
-        &html! { #diff.kept data-keep { .stack data-part { (diff) } } },
-    )
+    let content = html! { #diff.kept data-keep { .stack data-part { (diff) } } };
+    page.tab("Generations", "blixard vm history", &content)
 }
 
 fn changes(diff: &DiffResponse) -> Markup {

@@ -27,13 +27,8 @@ pub(crate) async fn show(page: VmPage) -> PageResult {
                 } else {
                     badge(BUSY, "eligible")
                 };
-                cells![
-                    node_link(&candidate.name),
-                    verdict,
-                    merit.points,
-                    mebibytes(merit.free_memory_mib),
-                    score_reasons(merit)
-                ]
+                let free = mebibytes(merit.free_memory_mib);
+                cells![node_link(&candidate.name), verdict, merit.points, free, score_reasons(merit)]
             }
         })
     });

@@ -78,14 +78,15 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
     let running = vm.running_generation.filter(|&running| running != vm.generation);
     let settings = serde_json::from_str::<legacy::Spec>(&vm.spec)
         .map_or_default(|spec| blixard_api::view::vm_settings(&spec.into()));
+    let generation = html! { (vm.generation) @if let Some(running) = running { " (running " (running) ")" } };
+    let urls =
+        html! { @for url in vm.ports.iter().flat_map(|port| &port.urls) { div { (widget::url_link(url)) } } };
+    let group = html! { @if !vm.group.is_empty() { a href={ "groups/" (vm.group) } { (vm.group) } } };
     widget::facts_and_settings(
         &[
             ("Node", &node_link(&vm.node)),
             ("Started", &optional((vm.started_at_ms > 0).then(|| format::time(vm.started_at_ms)))),
-            (
-                "Generation",
-                &html! { (vm.generation) @if let Some(running) = running { " (running " (running) ")" } },
-            ),
+            ("Generation", &generation),
             ("Size", &format!("{} vCPU · {}", page.spec("/resources/vcpus"), mebibytes(memory_mib))),
             ("Health checks", &health_checks(page)),
             ("Failures", &optional((vm.failures > 0).then_some(vm.failures))),
@@ -93,14 +94,8 @@ fn facts(page: &VmPage, memory_mib: u64) -> Markup {
             ("Address", &vm.address),
             ("DNS name", &vm.dns_name),
             ("Ports", &widget::ports(&vm.ports)),
-            (
-                "URL",
-                &html! { @for url in vm.ports.iter().flat_map(|port| &port.urls) { div { (widget::url_link(url)) } } },
-            ),
-            (
-                "Replica of",
-                &html! { @if !vm.group.is_empty() { a href={ "groups/" (vm.group) } { (vm.group) } } },
-            ),
+            ("URL", &urls),
+            ("Replica of", &group),
             ("Flake", if vm.flake_name.is_empty() { &vm.source } else { &vm.flake_name }),
             ("Commit", &short_commit(&vm.flake_commit)),
             ("Labels", &widget::labels(&labels, is_reserved)),
