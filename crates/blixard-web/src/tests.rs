@@ -84,9 +84,8 @@ impl Client {
 
     async fn admin() -> Self {
         let client = Self::signed_in().await;
-        client
-            .api
-            .returns("AccessService/WhoAmI", &WhoAmIResponse { admin: true, ..WhoAmIResponse::default() });
+        let admin = WhoAmIResponse { admin: true, ..WhoAmIResponse::default() };
+        client.api.returns("AccessService/WhoAmI", &admin);
         client
     }
 
@@ -102,15 +101,11 @@ impl Client {
         let (head, body) =
             self.dashboard.respond(request.body(form.to_owned().into()).unwrap()).await.into_parts();
         if let Some(cookie) = head.headers.get("set-cookie") {
-            self.headers.insert(
-                "cookie",
-                format!("other=é; {}", cookie.to_str().unwrap().split(';').next().unwrap()),
-            );
+            let session = cookie.to_str().unwrap().split(';').next().unwrap();
+            self.headers.insert("cookie", format!("other=é; {session}"));
         }
-        Response::from_parts(
-            head,
-            String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap(),
-        )
+        let body = body.collect().await.unwrap().to_bytes();
+        Response::from_parts(head, String::from_utf8(body.into()).unwrap())
     }
 
     async fn get(&mut self, path: &str) -> Response<String> {

@@ -21,15 +21,11 @@ async fn vm_actions_match_their_commands() {
             confirm(&format!("{verb}/a/b"), &format!("vm {verb} a/b"), "VmService/SetDesired").await;
         assert_eq!((request.vm.as_str(), request.desired(), request.force), ("a/b", desired, false));
     }
-    assert_eq!(
-        confirm::<RestartVmRequest>("restart/a/b", "vm restart a/b", "VmService/Restart").await.vm,
-        "a/b"
-    );
+    let request: RestartVmRequest = confirm("restart/a/b", "vm restart a/b", "VmService/Restart").await;
+    assert_eq!(request.vm, "a/b");
     assert_eq!(confirm::<RunTaskRequest>("run/a/b", "task run a/b", "TaskService/Run").await.vm, "a/b");
-    assert_eq!(
-        confirm::<CancelTaskRequest>("cancel/a/b", "task cancel a/b", "TaskService/Cancel").await.vm,
-        "a/b"
-    );
+    let request: CancelTaskRequest = confirm("cancel/a/b", "task cancel a/b", "TaskService/Cancel").await;
+    assert_eq!(request.vm, "a/b");
     let request: RollbackVmRequest =
         confirm("rollback-vm/a/b/4", "vm rollback a/b 4", "DeploymentService/RollbackVm").await;
     assert_eq!((request.vm.as_str(), request.generation), ("a/b", Some(4)));
@@ -58,10 +54,9 @@ async fn deployment_actions_match_their_commands() {
             confirm(&format!("{verb}/7"), &format!("deployment {verb} 7"), &method).await;
         assert_eq!(request.number, 7);
     }
-    assert_eq!(
-        confirm::<RollbackRequest>("rollback/7", "rollback --to 7", "DeploymentService/Rollback").await.to,
-        Some(7)
-    );
+    let request: RollbackRequest =
+        confirm("rollback/7", "rollback --to 7", "DeploymentService/Rollback").await;
+    assert_eq!(request.to, Some(7));
 }
 
 #[tokio::test]
@@ -96,14 +91,12 @@ async fn refusal_shows_its_cause_and_hint() {
 
 #[tokio::test]
 async fn moves_are_confirmed() {
-    use blixard_api::v1::{MoveVmRequest, MoveVolumesRequest};
     let moved = confirm::<MoveVmRequest>("move/a/b", "vm move a/b", "OperationService/Move").await;
     assert_eq!((&*moved.vm, moved.dry_run), ("a/b", false));
     let command = "node drain n1 --move-volumes";
-    assert_eq!(
-        confirm::<MoveVolumesRequest>("move-volumes/n1", command, "OperationService/MoveVolumes").await.node,
-        "n1"
-    );
+    let request: MoveVolumesRequest =
+        confirm("move-volumes/n1", command, "OperationService/MoveVolumes").await;
+    assert_eq!(request.node, "n1");
 }
 
 #[tokio::test]
@@ -124,10 +117,7 @@ async fn data_actions_match_their_commands() {
 #[tokio::test]
 async fn gitops_actions_match_their_commands() {
     assert!(!confirm::<SyncGitopsRequest>("sync/a", "gitops sync a", "GitopsService/Sync").await.force);
-    assert_eq!(
-        confirm::<ControlGitopsRequest>("resume-gitops/a", "gitops resume a", "GitopsService/Resume")
-            .await
-            .name,
-        "a"
-    );
+    let request: ControlGitopsRequest =
+        confirm("resume-gitops/a", "gitops resume a", "GitopsService/Resume").await;
+    assert_eq!(request.name, "a");
 }

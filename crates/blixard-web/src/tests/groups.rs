@@ -11,9 +11,8 @@ async fn with_group(replicas: u64, healthy: u64, stopped: u64) -> Client {
         (0..replicas).map(|index| VmSummary { vm: format!("a/b-{index}"), ..Default::default() }).collect();
     let group =
         GroupSummary { group: "a/b".to_owned(), replicas, healthy, stopped, vms, ..Default::default() };
-    client
-        .api
-        .returns("MonitoringService/SearchGroups", &SearchGroupsResponse { groups: vec![group], total: 1 });
+    let response = SearchGroupsResponse { groups: vec![group], total: 1 };
+    client.api.returns("MonitoringService/SearchGroups", &response);
     client
 }
 

@@ -50,9 +50,8 @@ async fn output_of_a_run_ends_at_the_next_run() {
     let mut client = client().await;
     client.api.returns("TaskService/Wait", &TaskRun { started_at_ms: 5, ..Default::default() });
     for (at_ms, expected) in [(4, "the line"), (5, "No output")] {
-        client
-            .api
-            .returns("VmService/Logs", &LogLine { at_ms, text: "the line".to_owned(), ..Default::default() });
+        let response = LogLine { at_ms, text: "the line".to_owned(), ..Default::default() };
+        client.api.returns("VmService/Logs", &response);
         client.shows("/vms/a/b/logs?run=3", expected).await;
     }
     assert_eq!(client.api.received::<LogsRequest>("VmService/Logs").unwrap().since_ms, Some(5));

@@ -13,10 +13,8 @@ macro_rules! message {
 
 fn fill_with(api: &FakeApi, text: &str) {
     let spec = serde_json::json!({ "labels": { text: text } }).to_string();
-    api.returns(
-        "VmService/Get",
-        &message!(Vm { vm: "a/b", spec, generations: [message!(Generation { by: text })] }),
-    );
+    let response = message!(Vm { vm: "a/b", spec, generations: [message!(Generation { by: text })] });
+    api.returns("VmService/Get", &response);
     api.returns("VmService/Logs", &message!(LogLine { text, at_ms: u64::MAX }));
     api.returns("GuestService/QueryJournal", &message!(GuestJournalEntry { text }));
     let verdict = message!(NodeVerdict { verdict: node_verdict::Verdict::Refusal(text.to_owned()) });
@@ -25,14 +23,10 @@ fn fill_with(api: &FakeApi, text: &str) {
         packages: [message!(PackageChange { name: text })],
         units: [message!(UnitChange { name: text })]
     });
-    api.returns(
-        "DeployService/Diff",
-        &message!(DiffResponse { closure, spec_changes: [message!(SpecChange { after: text })] }),
-    );
-    api.returns(
-        "MonitoringService/Health",
-        &message!(ClusterHealth { problems: vec![message!(Problem { summary: text }); 6] }),
-    );
+    let response = message!(DiffResponse { closure, spec_changes: [message!(SpecChange { after: text })] });
+    api.returns("DeployService/Diff", &response);
+    let response = message!(ClusterHealth { problems: vec![message!(Problem { summary: text }); 6] });
+    api.returns("MonitoringService/Health", &response);
     let vms = [message!(VmSummary { vm: text, reason: text })];
     let node = message!(Node { name: "n1", facts: message!(NodeFacts { version: text }) });
     let nodes = vec![message!(NodeOverview { node, vms: vms.clone() })];
@@ -44,29 +38,19 @@ fn fill_with(api: &FakeApi, text: &str) {
         deployment: 1_u64
     })];
     api.returns("MonitoringService/SearchGroups", &SearchGroupsResponse { groups, total: 1 });
-    api.returns(
-        "AccessService/ListTenants",
-        &ListTenantsResponse { tenants: vec![message!(TenantUse { name: text })] },
-    );
+    let response = ListTenantsResponse { tenants: vec![message!(TenantUse { name: text })] };
+    api.returns("AccessService/ListTenants", &response);
     let users = vec![message!(User { tokens: [message!(ApiToken { note: text })] })];
     api.returns("AccessService/ListUsers", &ListUsersResponse { users });
-    api.returns(
-        "SecretService/List",
-        &ListSecretsResponse { secrets: vec![message!(SecretInfo { secret: text })] },
-    );
+    let response = ListSecretsResponse { secrets: vec![message!(SecretInfo { secret: text })] };
+    api.returns("SecretService/List", &response);
     api.returns("MonitoringService/SearchVms", &SearchVmsResponse { vms: vms.into(), total: 1 });
-    api.returns(
-        "MonitoringService/RecentEvents",
-        &RecentEventsResponse { events: vec![message!(Event { detail: text })], total: 1 },
-    );
-    api.returns(
-        "AuditService/List",
-        &message!(ListAuditResponse { calls: [message!(AuditedCall { detail: text })] }),
-    );
-    api.returns(
-        "VolumeService/List",
-        &message!(ListVolumesResponse { volumes: [message!(Volume { image: text })] }),
-    );
+    let response = RecentEventsResponse { events: vec![message!(Event { detail: text })], total: 1 };
+    api.returns("MonitoringService/RecentEvents", &response);
+    let response = message!(ListAuditResponse { calls: [message!(AuditedCall { detail: text })] });
+    api.returns("AuditService/List", &response);
+    let response = message!(ListVolumesResponse { volumes: [message!(Volume { image: text })] });
+    api.returns("VolumeService/List", &response);
     let route = message!(IngressRoute { redirect_to: text, error: text });
     let domains = [
         message!(IngressDomain {
@@ -77,10 +61,8 @@ fn fill_with(api: &FakeApi, text: &str) {
         }),
         message!(IngressDomain { route }),
     ];
-    api.returns(
-        "NetworkService/ListDomains",
-        &message!(ListDomainsResponse { domains, problems: [text.to_owned()] }),
-    );
+    let response = message!(ListDomainsResponse { domains, problems: [text.to_owned()] });
+    api.returns("NetworkService/ListDomains", &response);
     let repository =
         message!(GitopsRepository { name: text, url: text, subject: text, error: text, hint: text });
     api.returns("GitopsService/List", &ListGitopsResponse { repositories: vec![repository] });
@@ -89,14 +71,10 @@ fn fill_with(api: &FakeApi, text: &str) {
     api.returns("BuildService/List", &ListFailedBuildsResponse { builds: vec![build] });
     let vms = [message!(BackupStatus { vm: "a/b", repository: text, reason: text })];
     api.returns("VolumeBackupService/Status", &message!(BackupStatusResponse { vms }));
-    api.returns(
-        "OperationService/List",
-        &ListOperationsResponse { operations: vec![message!(Operation { reason: text })] },
-    );
-    api.returns(
-        "SnapshotService/List",
-        &ListSnapshotsResponse { snapshots: vec![message!(Snapshot { name: text })] },
-    );
+    let response = ListOperationsResponse { operations: vec![message!(Operation { reason: text })] };
+    api.returns("OperationService/List", &response);
+    let response = ListSnapshotsResponse { snapshots: vec![message!(Snapshot { name: text })] };
+    api.returns("SnapshotService/List", &response);
     let task = message!(TaskInfo { vm: "a/b", cron: text, runs: [message!(TaskRun { reason: text })] });
     api.returns("TaskService/List", &ListTasksResponse { tasks: vec![task] });
     let record =
@@ -185,10 +163,8 @@ async fn vm_on_a_dead_host_is_not_shown_as_healthy() {
         .map(|(name, down)| message!(NodeOverview { node: message!(Node { name }), down }));
     client.api.returns("MonitoringService/Overview", &OverviewResponse { nodes: nodes.into(), total: 2 });
     client.api.returns("MonitoringService/Health", &message!(ClusterHealth { nodes_down: 1_u64 }));
-    client.api.returns(
-        "VmService/Get",
-        &message!(Vm { node: "n1", status: VmStatus::Healthy, running_generation: 1_u64 }),
-    );
+    let response = message!(Vm { node: "n1", status: VmStatus::Healthy, running_generation: 1_u64 });
+    client.api.returns("VmService/Get", &response);
     client.shows("/vms/a/b", "host down").await;
 }
 
@@ -244,9 +220,8 @@ async fn failed_generation_is_marked_and_warned_of() {
     let mut client = Client::admin().await;
     let failed =
         message!(Generation { number: 2_u64, outcome: GenerationOutcome::Failed, deployment_number: 9_u64 });
-    client
-        .api
-        .returns("VmService/Get", &message!(Vm { vm: "a/b", generation: 3_u64, generations: [failed] }));
+    let response = message!(Vm { vm: "a/b", generation: 3_u64, generations: [failed] });
+    client.api.returns("VmService/Get", &response);
     client.shows("/vms/a/b/generations", ">failed</span>").await;
     client.shows("/vms/a/b/generations", "deployments/9").await;
     client.shows("/actions/rollback-vm/a/b/2", "Generation 2 has failed before.").await;
@@ -342,10 +317,8 @@ async fn with_role(role: &str) -> Client {
     let permissions: Vec<_> = blixard_core::access::methods::permitted(&grants)
         .map(|(method, tenants)| Permission { method: method.to_owned(), tenants })
         .collect();
-    api.returns(
-        "AccessService/WhoAmI",
-        &message!(WhoAmIResponse { admin: role == "admin", roles, permissions }),
-    );
+    let response = message!(WhoAmIResponse { admin: role == "admin", roles, permissions });
+    api.returns("AccessService/WhoAmI", &response);
     let generations = [message!(Generation { number: 1_u64 })];
     api.returns("VmService/Get", &message!(Vm { vm: "a/b", generations }));
     let snapshots = vec![message!(Snapshot { vm: "a/b", name: "c" })];

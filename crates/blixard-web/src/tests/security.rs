@@ -119,9 +119,8 @@ async fn many_sign_ins_end_only_the_same_users_session() {
     for (name, status) in [("other", 200), ("", 401)] {
         let mut client = Client::signed_in().await;
         let headers = client.headers.clone();
-        client
-            .api
-            .returns("AccessService/WhoAmI", &WhoAmIResponse { name: name.to_owned(), ..Default::default() });
+        let response = WhoAmIResponse { name: name.to_owned(), ..Default::default() };
+        client.api.returns("AccessService/WhoAmI", &response);
         for _ in 0..SESSIONS_PER_USER {
             client.post("/login", "token=t").await;
         }
