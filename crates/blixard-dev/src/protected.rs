@@ -77,7 +77,8 @@ impl Protected {
             };
             let has = |name: &str| directory.join(name).symlink_metadata().is_ok();
             let is_repository = has("HEAD") && REPOSITORY_MARKS.into_iter().any(has);
-            let names = NAMES.iter().chain(NAMES_IN_REPOSITORY.iter().filter(|_| is_repository));
+            let in_repository: &[_] = if is_repository { &NAMES_IN_REPOSITORY } else { &[] };
+            let names = NAMES.iter().chain(in_repository);
             for entry in entries.flatten() {
                 let (name, path) = (entry.file_name(), entry.path());
                 if names.clone().any(|protected| name.eq_ignore_ascii_case(protected)) {
