@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use nix_archive::nar;
 
 use crate::Workspace;
+use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process;
 
@@ -111,6 +112,21 @@ pub fn prepare_ours(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["rm", "-rf", &there])?;
     host.run_ok(&["mkdir", "-p", &there])?;
     OURS.iter().try_for_each(|name| copy_tree(host, &workspace.root().join(name), &format!("{there}/{name}")))
+}
+
+/// Copies the stand-in for nixpkgs, microvm.nix, Blixard's flake and a fixture that uses them. Locks the fixture, and
+/// returns its path.
+pub fn prepare_fixture(
+    host: &Host,
+    nixpkgs_lib: &Path,
+    microvm_nix: &Path,
+    fixture: Fixture,
+) -> anyhow::Result<String> {
+    prepare(host, nixpkgs_lib, microvm_nix)?;
+    prepare_ours(host)?;
+    let flake = fixture::prepare(host, fixture)?;
+    host.run_ok(&["nix", "flake", "lock", &flake])?;
+    Ok(flake)
 }
 
 /// Adds `nixpkgs` in [`DIR`] to the host's store, and returns its flake URL. With any other URL, each Nix process

@@ -83,25 +83,12 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
     host.run_ok(&["rm", "-rf", &there])?;
     copy(host, &here, &there)?;
     match fixture {
-        Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => copy_guest_nix(host, &there)?,
-        Fixture::Volumes | Fixture::FullDisk => {
-            copy_guest_nix(host, &there)?;
-            module(host, &there, "virtio_blk")?;
-        }
-        Fixture::Tasks => {
-            copy_guest_nix(host, &there)?;
-            module(host, &there, "pvpanic")?;
-            module(host, &there, "pvpanic-pci")?;
-        }
-        Fixture::Credentials => {
-            copy_guest_nix(host, &there)?;
-            module(host, &there, "qemu_fw_cfg")?;
-        }
+        Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => add_guest(host, &there, &[])?,
+        Fixture::Volumes | Fixture::FullDisk => add_guest(host, &there, &["virtio_blk"])?,
+        Fixture::Tasks => add_guest(host, &there, &["pvpanic", "pvpanic-pci"])?,
+        Fixture::Credentials => add_guest(host, &there, &["qemu_fw_cfg"])?,
         Fixture::Network | Fixture::Ledger => {
-            copy_guest_nix(host, &there)?;
-            for name in ["failover", "net_failover", "virtio_net", "virtio_blk"] {
-                module(host, &there, name)?;
-            }
+            add_guest(host, &there, &["failover", "net_failover", "virtio_net", "virtio_blk"])?;
         }
         Fixture::Sleepers(count) => host.write(&format!("{there}/count.nix"), format!("{count}\n"), 0o644)?,
         Fixture::Guests
@@ -115,21 +102,27 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
     Ok(there)
 }
 
+/// Prepares the fixture, deploys it, and returns its path.
+pub fn deploy(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
+    let flake = prepare(host, fixture)?;
+    host.run_ok(&["blixard", "deploy", &flake])?;
+    Ok(flake)
+}
+
 /// Writes a flake that defines real guests with `import ./guest.nix` to a directory on the host.
 pub fn write_guests(host: &Host, dir: &str, flake: &str) -> anyhow::Result<()> {
     host.write(&format!("{dir}/flake.nix"), flake, 0o644)?;
-    copy_guest_nix(host, dir)
+    add_guest(host, dir, &[])
 }
 
-/// Copies `guest.nix` next to a flake.
-fn copy_guest_nix(host: &Host, there: &str) -> anyhow::Result<()> {
+/// Copies `guest.nix` next to a flake, with these modules of the host's kernel, which the guests also run.
+fn add_guest(host: &Host, dir: &str, modules: &[&str]) -> anyhow::Result<()> {
     let guest = Workspace::here()?.fixtures().join("guests/guest.nix");
-    host.copy_in(&guest, &format!("{there}/guest.nix"), 0o644)
-}
-
-/// Copies a module of the host's kernel, which the guests also run.
-fn module(host: &Host, there: &str, name: &str) -> anyhow::Result<()> {
-    host.shell(&format!("xz -dc $(find /lib/modules -name {name}.ko.xz) > {there}/{name}.ko")).map(drop)
+    host.copy_in(&guest, &format!("{dir}/guest.nix"), 0o644)?;
+    for name in modules {
+        host.shell(&format!("xz -dc $(find /lib/modules -name {name}.ko.xz) > {dir}/{name}.ko"))?;
+    }
+    Ok(())
 }
 
 fn copy(host: &Host, here: &Path, there: &str) -> anyhow::Result<()> {

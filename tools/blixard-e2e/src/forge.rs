@@ -65,7 +65,8 @@ impl<'a> Forge<'a> {
 
     /// Sets the secret `admin/NAME` to the URL of the webhook of that name.
     pub fn add_hook(self, admin: &Host, name: &str) -> anyhow::Result<()> {
-        set_secret(admin, name, &format!("http://{}:8000/{HOOK_TOKEN}/{name}\n", self.0.address()))
+        let url = format!("http://{}:8000/{HOOK_TOKEN}/{name}\n", self.0.address());
+        admin.set_secret(&format!("admin/{name}"), &url).map(drop)
     }
 
     /// `mode` is `ok`, `fail` or `hang`.
@@ -75,12 +76,8 @@ impl<'a> Forge<'a> {
 
     /// Each request that a webhook has accepted: its method, content type and body, with `|` for a newline.
     pub fn requests(self, name: &str) -> anyhow::Result<Vec<String>> {
-        Ok(self
-            .0
-            .shell(&format!("cat /run/hooks/{name} 2>/dev/null || true"))?
-            .lines()
-            .map(str::to_owned)
-            .collect())
+        let log = self.0.shell(&format!("cat /run/hooks/{name} 2>/dev/null || true"))?;
+        Ok(log.lines().map(str::to_owned).collect())
     }
 
     /// Waits for a request that matches a pattern of grep, and returns the matching ones.
@@ -89,10 +86,4 @@ impl<'a> Forge<'a> {
             "grep -e '{pattern}' /run/hooks/{name} || {{ cat /run/hooks/{name}; false; }}"
         ))
     }
-}
-
-/// Sets the secret `admin/NAME`, and keeps its value out of every command line.
-pub fn set_secret(admin: &Host, name: &str, value: &str) -> anyhow::Result<()> {
-    let argv = ["blixard", "secret", "set", &format!("admin/{name}")];
-    admin.run_within(std::time::Duration::from_mins(1), &argv, value.as_bytes())?.ok().map(drop)
 }

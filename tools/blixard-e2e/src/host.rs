@@ -76,15 +76,18 @@ impl Host {
 
     /// Runs a shell script with `set -euo pipefail`, like [`Host::run_ok`].
     pub fn shell(&self, script: &str) -> anyhow::Result<String> {
-        self.run_ok(&["bash", "-euo", "pipefail", "-c", script])
+        self.shell_within(COMMAND_LIMIT, script)?.ok()
+    }
+
+    /// Like [`Host::shell`] with another timeout, but a non-zero exit status is not an error.
+    pub fn shell_within(&self, limit: Duration, script: &str) -> anyhow::Result<Output> {
+        self.run_within(limit, &["bash", "-euo", "pipefail", "-c", script], &[])
     }
 
     /// Runs a shell script repeatedly until it succeeds, for at most two minutes, and returns its output.
     pub fn await_success(&self, script: &str) -> anyhow::Result<String> {
         let what = format!("`{script}` to succeed on {}", self.name());
-        crate::wait::until(&what, Duration::from_mins(2), || {
-            Ok(self.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
-        })
+        wait::for_success(&what, Duration::from_mins(2), || self.shell(script))
     }
 
     /// Runs a command with the given standard input. On timeout it is killed, with exit status 124.
@@ -107,10 +110,8 @@ impl Host {
         let mut argv = self.enter(&[], &["sh", "-c", script])?;
         argv.retain(|argument| argument != "--net");
         process::capture(&argv, script, &[])?.ok()?;
-        Ok(self
-            .await_success("cat /run/dashboard-link >&2; grep ^http /run/dashboard-link")?
-            .trim()
-            .to_owned())
+        let link = self.await_success("cat /run/dashboard-link >&2; grep ^http /run/dashboard-link")?;
+        Ok(link.trim().to_owned())
     }
 
     /// Writes a file on the host, creating its parent directories.
@@ -147,9 +148,7 @@ impl Host {
 
     /// Like [`Self::shell`], but retries: `find` fails if a directory is removed while it runs.
     pub(crate) fn look(&self, script: &str) -> anyhow::Result<String> {
-        wait::until("the script to succeed", Duration::from_secs(30), || {
-            Ok(self.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
-        })
+        wait::for_success("the script to succeed", Duration::from_secs(30), || self.shell(script))
     }
 
     /// Simulates a crash by killing all of the host's processes. Its disk is kept.

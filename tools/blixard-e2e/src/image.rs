@@ -32,7 +32,7 @@ impl Image {
     /// If not run as root on Debian, or if the build fails.
     pub fn ready(workspace: &Workspace, log_line: &mut dyn FnMut(&str)) -> anyhow::Result<Self> {
         machine::require()?;
-        machine::install_missing(log_line)?;
+        install_programs(&machine::PROGRAMS, log_line)?;
         let testhost = workspace.testhost();
         fs::create_dir_all(&testhost).with_context(|| format!("cannot create {}", testhost.display()))?;
         let lock = File::create(testhost.join("image.lock")).context("cannot create the image lock")?;

@@ -86,12 +86,10 @@ pub fn deploy_command(caller: &Host, guests: &[&Guest]) -> anyhow::Result<String
         (format!("exec perl {GUEST} {version}"), spec)
     });
     let texts: Vec<_> = texts.collect();
-    let runners = guests.iter().zip(&texts).map(|(guest, (script, spec))| Runner {
-        name: guest.name,
-        build: "",
-        script,
-        spec,
-    });
+    let runners = guests
+        .iter()
+        .zip(&texts)
+        .map(|(guest, (script, spec))| Runner::new(guest.name, script).with_spec(spec));
     Ok(format!("blixard deploy --take-over {} 2>&1", runners::write(caller, &runners.collect::<Vec<_>>())?))
 }
 

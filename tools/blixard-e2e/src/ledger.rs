@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::wait::{self, Seen};
 
 const FLAKE: &str = "/root/fixtures/ledger";
 /// The records are in the first mebibyte of each volume. The guest never reads the rest.
@@ -58,6 +59,12 @@ pub fn check_instant([first, second]: [u64; 2], acked: u64) -> anyhow::Result<u6
     Ok(second)
 }
 
+/// Checks the images of both volumes in a directory with [`check_instant`].
+pub fn check_images(host: &Host, dir: &str, acked: u64) -> anyhow::Result<u64> {
+    let count = |volume| records(host, &format!("{dir}/{volume}.img"));
+    check_instant([count("first")?, count("second")?], acked)
+}
+
 /// A deployed ledger in the tenant `default`.
 #[derive(Debug, Clone, Copy)]
 pub struct Ledger<'a> {
@@ -87,31 +94,23 @@ impl<'a> Ledger<'a> {
     /// so only a scan finds it.
     pub fn fill(self, mebibytes: u64) -> anyhow::Result<()> {
         let image = self.image("first");
-        self.host
-            .shell(&format!(
-                "dd if=/dev/urandom of={image} bs=1M seek=1 count={mebibytes} conv=notrunc,fsync status=none"
-            ))
-            .map(drop)
+        let script = format!(
+            "dd if=/dev/urandom of={image} bs=1M seek=1 count={mebibytes} conv=notrunc,fsync status=none"
+        );
+        self.host.shell(&script).map(drop)
     }
 
     /// Runs a script in a guest that was started [`WITH_SHELL`], and returns its output.
     pub fn run(self, script: &str) -> anyhow::Result<String> {
-        let vm: Value =
-            serde_json::from_str(&self.client.run_ok(&["blixard", "vm", "show", self.name, "--json"])?)?;
+        let vm = self.client.json(&format!("vm show {}", self.name))?;
         let address = vm
             .get("address")
             .or(vm.pointer("/network/address"))
             .and_then(Value::as_str)
             .context("the VM has no address")?;
-        let output = self.host.run_ok(&[
-            "curl",
-            "-fsS",
-            "--max-time",
-            "200",
-            "--data-binary",
-            script,
-            &format!("http://{address}:81/cgi-bin/run"),
-        ])?;
+        let url = format!("http://{address}:81/cgi-bin/run");
+        let output =
+            self.host.run_ok(&["curl", "-fsS", "--max-time", "200", "--data-binary", script, &url])?;
         output
             .strip_suffix("ok\n")
             .map(str::to_owned)
@@ -138,13 +137,9 @@ impl<'a> Ledger<'a> {
         let last =
             || self.last_line(word)?.pop().with_context(|| format!("the guest has not printed `{word}`"));
         let before = last()?;
-        crate::wait::until("a new record", std::time::Duration::from_mins(2), || {
+        wait::until("a new record", std::time::Duration::from_mins(2), || {
             let now = last()?;
-            Ok(if now == before {
-                crate::wait::Seen::Instead(now.to_string())
-            } else {
-                crate::wait::Seen::Done(now)
-            })
+            Ok(if now == before { Seen::Instead(now.to_string()) } else { Seen::Done(now) })
         })
     }
 
@@ -157,7 +152,6 @@ impl<'a> Ledger<'a> {
     /// Checks a snapshot's images, and returns the number of records.
     pub fn check_snapshot(self, name: &str, acked: u64) -> anyhow::Result<u64> {
         let dir = self.host.shell(&format!("ls -d {}/snapshots/{name}.*", self.copies()))?;
-        let count = |volume| records(self.host, &format!("{}/{volume}.img", dir.trim()));
-        check_instant([count("first")?, count("second")?], acked)
+        check_images(self.host, dir.trim(), acked)
     }
 }

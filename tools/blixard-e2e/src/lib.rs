@@ -49,6 +49,7 @@ pub mod web_guest;
 mod workspace;
 
 pub use process::{Output, die_with_parent};
+pub(crate) use process::{expect_text, expect_texts};
 pub use workspace::Workspace;
 
 /// A shell condition: the builder has ended its background checks, the last of which concerned this flake's current files.

@@ -34,6 +34,11 @@ impl Output {
         }
     }
 
+    /// Like [`Self::refused`], and standard error must contain `text`.
+    pub fn refused_with(self, text: &str) -> anyhow::Result<()> {
+        expect_text(&self.refused()?, text)
+    }
+
     /// An error that shows the whole output.
     pub fn unexpected(&self, what: &str) -> anyhow::Error {
         anyhow::anyhow!(
@@ -44,6 +49,17 @@ impl Output {
             self.stderr.trim_end()
         )
     }
+}
+
+/// Fails unless a command's output contains `text`.
+pub(crate) fn expect_text(output: &str, text: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(output.contains(text), "expected {text:?} in:\n{output}");
+    Ok(())
+}
+
+/// Fails unless a command's output contains all of `texts`.
+pub(crate) fn expect_texts(output: &str, texts: &[&str]) -> anyhow::Result<()> {
+    texts.iter().try_for_each(|text| expect_text(output, text))
 }
 
 /// Has the kernel kill this process, and thus its test clusters, when the thread that started it exits.

@@ -48,9 +48,14 @@ pub struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
+    /// A VM that runs a script, and is healthy as soon as it runs.
+    pub const fn new(name: &'a str, script: &'a str) -> Self {
+        Self { name, build: "", script, spec: "" }
+    }
+
     /// A VM that only sleeps, and is healthy as soon as it runs.
     pub const fn sleeper(name: &'a str) -> Self {
-        Self { name, build: "", script: "exec sleep infinity", spec: "" }
+        Self::new(name, "exec sleep infinity")
     }
 
     /// A VM that only runs the guest agent, and is healthy while the agent responds.
@@ -67,9 +72,12 @@ impl<'a> Runner<'a> {
 
 /// Spec attributes that keep a VM on one host.
 pub fn pinned_to(host: &Host) -> String {
+    pinned_to_name(host.name())
+}
+
+pub(crate) fn pinned_to_name(node: &str) -> String {
     format!(
-        r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{}" ]; }} ];"#,
-        host.name()
+        r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{node}" ]; }} ];"#
     )
 }
 

@@ -3,6 +3,8 @@
 //! Each is a function in `scenario/`, and has an entry in `table.rs`. A scenario gets its hosts from its [`Context`], and
 //! fails by returning an error or panicking. It needs no cleanup, because the context owns its test clusters.
 
+#![allow(clippy::print_stdout, reason = "scenarios log their progress and their measurements")]
+
 mod accounts;
 mod adapters;
 mod app_health;
@@ -19,7 +21,6 @@ mod eval_cache;
 mod every_rpc;
 mod failover;
 mod flake_app_deploys;
-mod flakes;
 mod garbage;
 mod gc;
 mod generic_client;
@@ -80,9 +81,9 @@ use crate::image::Image;
 use crate::test_cluster::{Lifetime, TestCluster};
 use crate::{Workspace, artifacts, checkouts};
 
-pub use cluster::{Kind, await_ready, grow, init, join_with};
+pub use cluster::{Kind, await_ready, await_ready_count, grow, init, join_with};
 pub use data::rbd::time_failovers;
-pub use failover::figures::time_host_deaths;
+pub use failover::lost_host::time_host_deaths;
 pub use runner::{Skipped, Tally, Verdict, run};
 pub use selection::{Area, Shard, Tier};
 pub use table::all;
@@ -221,6 +222,13 @@ impl Context {
         self.last_cluster()
     }
 
+    /// Boots one NixOS machine, whose store has the inputs of its guests' builds.
+    fn nixos_host(&mut self, systems: &Systems, machine: &str) -> anyhow::Result<&Host> {
+        let host = self.nixos_cluster(systems, &[machine])?.host(0)?;
+        systems.load_build_inputs(host)?;
+        Ok(host)
+    }
+
     /// Returns the most recently created test cluster.
     pub fn last_cluster(&self) -> anyhow::Result<&TestCluster> {
         self.clusters.last().context("no test cluster was created")
@@ -244,10 +252,7 @@ impl Context {
     /// Like [`Self::node`], with further tables of the configuration.
     fn node_with(&mut self, settings: &str) -> anyhow::Result<Host> {
         let host = self.host()?;
-        host.install_blixard_with(
-            &self.binaries()?,
-            &format!("[node]\nname = \"{}\"\n{settings}", host.name()),
-        )?;
+        host.install_single_node(&self.binaries()?, settings)?;
         Ok(host)
     }
 

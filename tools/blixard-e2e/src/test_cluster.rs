@@ -211,18 +211,14 @@ impl TestCluster {
 }
 
 impl Drop for TestCluster {
+    #[allow(clippy::print_stderr, reason = "`drop` cannot return an error")]
     fn drop(&mut self) {
         if self.supervisor.is_some()
             && let Err(error) = self.finish()
         {
-            print_error(&format!("cannot destroy the test cluster {}: {error:#}", self.record.name));
+            eprintln!("cannot destroy the test cluster {}: {error:#}", self.record.name);
         }
     }
-}
-
-#[allow(clippy::print_stderr, reason = "`drop` cannot return an error")]
-fn print_error(message: &str) {
-    eprintln!("{message}");
 }
 
 /// Returns a unique cluster name.

@@ -44,6 +44,27 @@ pub fn until<T>(
     }
 }
 
+/// Calls `read` until its result contains `text`, and returns that result.
+pub fn for_text(
+    text: &str,
+    limit: Duration,
+    mut read: impl FnMut() -> anyhow::Result<String>,
+) -> anyhow::Result<String> {
+    until(&format!("the text {text:?}"), limit, || {
+        let output = read()?;
+        Ok(if output.contains(text) { Seen::Done(output) } else { Seen::Instead(output) })
+    })
+}
+
+/// Calls `attempt` until it succeeds. A timeout reports its last error.
+pub fn for_success<T>(
+    what: &str,
+    limit: Duration,
+    mut attempt: impl FnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    until(what, limit, || Ok(attempt().map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done)))
+}
+
 /// Returns the result of `work` and its duration.
 pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let begun = Instant::now();

@@ -84,7 +84,12 @@ const UNITS: [(&str, &str); 4] = [
 impl Host {
     /// Installs and starts a single-node cluster. If the daemon does not become ready, the error quotes its journal.
     pub fn install_blixard(&self, binaries: &Binaries) -> anyhow::Result<()> {
-        self.install_blixard_with(binaries, &format!("[node]\nname = \"{}\"\n", self.name()))
+        self.install_single_node(binaries, "")
+    }
+
+    /// Like [`Self::install_blixard`], with further tables of the configuration.
+    pub fn install_single_node(&self, binaries: &Binaries, settings: &str) -> anyhow::Result<()> {
+        self.install_blixard_with(binaries, &format!("[node]\nname = \"{}\"\n{settings}", self.name()))
     }
 
     /// Installs Blixard with the given configuration and starts it.

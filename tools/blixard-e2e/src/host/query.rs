@@ -16,6 +16,11 @@ impl Host {
             .with_context(|| format!("`blixard {arguments}` printed invalid JSON: {output}"))
     }
 
+    /// Sets a secret, and keeps its value out of every command line. Returns the command's output.
+    pub(crate) fn set_secret(&self, name: &str, value: &str) -> anyhow::Result<String> {
+        self.run_within(Duration::from_mins(10), &["blixard", "secret", "set", name], value.as_bytes())?.ok()
+    }
+
     /// Returns the PID of a unit's main process, or `0`.
     pub(crate) fn main_pid(&self, unit: &str) -> anyhow::Result<String> {
         let pid = self.run_ok(&["systemctl", "show", "--value", "--property=MainPID", unit])?;
@@ -38,9 +43,20 @@ impl Host {
 
     /// Waits until the daemon has logged `text`.
     pub(crate) fn await_logged(&self, text: &str) -> anyhow::Result<()> {
-        wait::until(&format!("{} to log {text:?}", self.name()), Duration::from_mins(2), || {
-            let journal = self.journal("blixardd")?;
-            Ok(if journal.contains(text) { Seen::Done(()) } else { Seen::Instead(journal) })
-        })
+        wait::for_text(text, Duration::from_mins(2), || self.journal("blixardd")).map(drop)
+    }
+
+    /// Checks that the daemon has fetched the closure of a VM of the tenant `default`.
+    pub(crate) fn check_fetched(&self, vm: &str) -> anyhow::Result<()> {
+        let journal = self.journal("blixardd")?;
+        let is_fetch =
+            |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
+        anyhow::ensure!(journal.lines().any(is_fetch), "nothing was fetched for {vm}: {journal}");
+        Ok(())
+    }
+
+    /// Returns a counter of the host's interface on the bridge, such as `rx_bytes`.
+    pub(crate) fn link_counter(&self, name: &str) -> anyhow::Result<u64> {
+        Ok(self.run_ok(&["cat", &format!("/sys/class/net/host0/statistics/{name}")])?.trim().parse()?)
     }
 }

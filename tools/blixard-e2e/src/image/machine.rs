@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use crate::process;
 
 /// Required programs and their Debian packages.
-const PROGRAMS: [(&str, &str); 6] = [
+pub(super) const PROGRAMS: [(&str, &str); 6] = [
     ("mmdebstrap", "mmdebstrap"),
     ("systemd-nspawn", "systemd-container"),
     ("ip", "iproute2"),
@@ -39,11 +39,6 @@ fn is_debian(release: &str) -> bool {
     // Testing and sid have no VERSION_ID.
     let version = field("VERSION_ID").map_or(Some(u32::MAX), |text| text.parse().ok());
     field("ID") == Some("debian") && version.is_some_and(|version| version >= 12)
-}
-
-/// Installs the packages of missing programs.
-pub(super) fn install_missing(log_line: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
-    install_programs(&PROGRAMS, log_line)
 }
 
 /// Installs the package of each program that is missing.

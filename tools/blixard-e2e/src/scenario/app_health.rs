@@ -7,8 +7,8 @@ use anyhow::ensure;
 
 use super::Context;
 use crate::host::Host;
-use crate::ingress;
 use crate::runners::{self, Runner};
+use crate::{expect_texts, ingress};
 
 const ON_LOOPBACK: &str = "socat TCP6-LISTEN:8000,bind=[::1],fork /dev/null";
 const PUBLIC: &str = r#"ports.http = { port = 8000; publish = 8080; domains = [ "app.localhost" ]; };"#;
@@ -64,15 +64,10 @@ fn serving(version: &str) -> String {
     format!("perl /usr/local/lib/guest.pl {version}")
 }
 
-fn expect(output: &str, texts: &[&str]) -> anyhow::Result<()> {
-    ensure!(texts.iter().all(|text| output.contains(text)), "expected {texts:?} in:\n{output}");
-    Ok(())
-}
-
 pub(crate) fn ports(context: &mut Context) -> anyhow::Result<()> {
     let app = App::install(context)?;
     let cause = "port 8000 does not answer: the guest listens only on ::1";
-    expect(&app.deploy(ON_LOOPBACK, PUBLIC, 0)?, &[&format!("warning: default/app: {cause}")])?;
+    expect_texts(&app.deploy(ON_LOOPBACK, PUBLIC, 0)?, &[&format!("warning: default/app: {cause}")])?;
     app.await_problem(cause)?;
     app.0.shell("blixard ingress list | grep ' 0/1 '")?;
 
@@ -81,7 +76,7 @@ pub(crate) fn ports(context: &mut Context) -> anyhow::Result<()> {
     app.serves("one")?;
     app.0.shell("blixard ingress list | grep ' 1/1 '")?;
     let impatient = format!("{PUBLIC} health.deadlineMs = 10000;");
-    expect(&app.deploy(ON_LOOPBACK, &impatient, 8)?, &["rolled back", cause])?;
+    expect_texts(&app.deploy(ON_LOOPBACK, &impatient, 8)?, &["rolled back", cause])?;
     app.serves("one")?;
 
     app.0.shell("systemd-run -q --unit=job false")?;
@@ -109,10 +104,10 @@ fn check_behind_a_redirect(app: &App) -> anyhow::Result<()> {
         )
     };
     let warning = "the health check of /up has seen only a redirect to HTTPS";
-    expect(&app.deploy(server, &check(""), 0)?, &[warning])?;
+    expect_texts(&app.deploy(server, &check(""), 0)?, &[warning])?;
     app.await_no_problem()?;
     let header = r#"headers.X-Forwarded-Proto = "https";"#;
-    expect(&app.deploy(server, &check(header), 8)?, &["status 500"])?;
+    expect_texts(&app.deploy(server, &check(header), 8)?, &["status 500"])?;
     app.0.await_success("blixard vm list | grep ' healthy '")?;
     let output = app.deploy(server, &check(&format!("{header} status = 500;")), 0)?;
     ensure!(!output.contains(warning), "{output}");
@@ -131,7 +126,10 @@ pub(crate) fn units(context: &mut Context) -> anyhow::Result<()> {
     app.await_problem(&format!("has a problem: {crash_loop}"))?;
     app.serves("one")?;
     for other in ["", r#"health.units = [ "worker.service" ];"#, r#"update.strategy = "surge";"#] {
-        expect(&app.deploy(&serving("two"), &format!("{keys} {other}"), 8)?, &["rolled back", crash_loop])?;
+        expect_texts(
+            &app.deploy(&serving("two"), &format!("{keys} {other}"), 8)?,
+            &["rolled back", crash_loop],
+        )?;
         app.serves("one")?;
     }
 
@@ -160,7 +158,10 @@ fn changes_in_place(app: &App) -> anyhow::Result<()> {
     let keys = |admin: &str| format!("{PUBLIC} ports.admin = {{ port = 9000; {admin} }};");
     app.deploy(&serving("four"), &keys(""), 0)?;
     let output = app.deploy(&serving("four"), &keys(r#"domains = [ "admin.localhost" ];"#), 0)?;
-    expect(&output, &["warning: default/app: port 9000 does not answer: no program in the guest listens"])?;
+    expect_texts(
+        &output,
+        &["warning: default/app: port 9000 does not answer: no program in the guest listens"],
+    )?;
     app.serves("four")?;
     let output = app.deploy(&serving("four"), &keys(""), 0)?;
     ensure!(!output.contains("does not answer"), "{output}");

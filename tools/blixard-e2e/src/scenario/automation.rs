@@ -1,7 +1,5 @@
 //! GitOps, notifications and updates of hosts.
 
-#![allow(clippy::print_stdout, reason = "the scenarios log the commands' output and the messages")]
-
 pub(super) mod data_lifecycle;
 pub(super) mod gitops;
 pub(super) mod gitops_sources;

@@ -27,8 +27,7 @@ pub(super) struct Expected<'a> {
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.node()?;
-    let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;
-    host.run_ok(&["blixard", "deploy", &sleeper])?;
+    fixture::deploy(host, Fixture::Sleepers(1))?;
     let mut before = Baseline::of(host)?;
 
     let mut wrong = Vec::new();

@@ -155,8 +155,7 @@ impl Lab {
     /// Checks that the store verifies and has no unfinished trees.
     fn check_clean(&self) -> anyhow::Result<()> {
         let target = self.target()?;
-        let verified = target.run(&["nix-store", "--verify", "--check-contents"])?;
-        ensure!(verified.status.success(), "{}", verified.unexpected("found a corrupt store"));
+        target.run_ok(&["nix-store", "--verify", "--check-contents"]).context("the store is corrupt")?;
         let unfinished = target.shell("ls /nix/store | grep -F .tmp- || true")?;
         ensure!(unfinished.is_empty(), "unfinished trees are left: {unfinished}");
         Ok(())

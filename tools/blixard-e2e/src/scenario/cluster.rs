@@ -95,23 +95,43 @@ pub(super) fn start_cluster<const COUNT: usize>(
     context: &mut Context,
     kinds: [Kind; COUNT],
 ) -> anyhow::Result<[Host; COUNT]> {
+    start_cluster_with(context, kinds, "")
+}
+
+/// Like [`start_cluster`], with further tables of each node's configuration.
+pub(super) fn start_cluster_with<const COUNT: usize>(
+    context: &mut Context,
+    kinds: [Kind; COUNT],
+    settings: &str,
+) -> anyhow::Result<[Host; COUNT]> {
     let binaries = context.binaries()?;
     let hosts = context.hosts::<COUNT>()?;
-    let mut nodes = hosts.iter().zip(kinds);
-    let (first, kind) = nodes.next().context("no hosts")?;
-    init(first, &binaries, kind, "")?;
-    for (host, kind) in nodes {
-        join(host, &binaries, first, kind)?;
+    let nodes: Vec<_> = hosts.iter().zip(kinds).collect();
+    form(&binaries, &nodes, settings)?;
+    Ok(hosts)
+}
+
+/// Like [`start_cluster_with`], on machines that have already booted.
+pub(super) fn form(binaries: &Binaries, nodes: &[(&Host, Kind)], settings: &str) -> anyhow::Result<()> {
+    let (&(first, kind), others) = nodes.split_first().context("no hosts")?;
+    init(first, binaries, kind, settings)?;
+    for &(host, kind) in others {
+        join_with(host, binaries, first, kind, settings)?;
     }
-    if kinds.iter().filter(|&&kind| kind != Kind::Host).count() == 3 {
+    if nodes.iter().filter(|(_, kind)| *kind != Kind::Host).count() == 3 {
         await_voters(first, 3)?;
     }
-    Ok(hosts)
+    Ok(())
 }
 
 /// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.
 pub fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
     queried.await_success(&format!("blixard node list | grep -w {} | grep -w ready", host.name())).map(drop)
+}
+
+/// Waits until exactly `count` nodes are ready.
+pub fn await_ready_count(queried: &Host, count: usize) -> anyhow::Result<()> {
+    queried.await_success(&format!("[ $(blixard node list | grep -cw ready) = {count} ]")).map(drop)
 }
 
 /// Waits until the first of several hosts has confirmed a lease deadline. Until then, the other hosts are ready but get
@@ -142,23 +162,11 @@ fn three(context: &mut Context) -> anyhow::Result<[Host; 3]> {
 }
 
 /// The configuration of a server's listener for API tokens.
-const API_LISTENER: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
-
-/// Like [`three`], on the given hosts, and every server accepts API tokens.
-fn three_with_api(binaries: &Binaries, [first, others @ ..]: [&Host; 3]) -> anyhow::Result<()> {
-    init(first, binaries, Kind::AllRoles, API_LISTENER)?;
-    for other in others {
-        join_with(other, binaries, first, Kind::Witness, API_LISTENER)?;
-    }
-    await_voters(first, 3)
-}
+pub(super) const API_LISTENER: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
 
 /// Returns the output of `cluster status -o json`.
 pub(super) fn cluster_status(host: &Host, arguments: &[&str]) -> anyhow::Result<Value> {
-    let argv = [&["blixard", "cluster", "status", "-o", "json"], arguments].concat();
-    let json = host.run_ok(&argv)?;
-    serde_json::from_str(&json)
-        .with_context(|| format!("`cluster status -o json` printed invalid JSON: {json}"))
+    host.json(&format!("cluster status {}", arguments.join(" ")))
 }
 
 /// The members that a server knows.
@@ -238,11 +246,11 @@ pub(super) fn await_equal_states(hosts: &[Host]) -> anyhow::Result<String> {
 
 /// Checks that a command fails with exactly one "no quorum" error and exit code 3.
 pub(super) fn check_no_quorum(host: &Host, argv: &[&str]) -> anyhow::Result<()> {
-    check_unavailable(host, argv, "no quorum")
+    check_unavailable(host, argv, "no quorum").map(drop)
 }
 
-/// Checks that a command fails with exit code 3 and exactly one error, which names the `cause`.
-fn check_unavailable(host: &Host, argv: &[&str], cause: &str) -> anyhow::Result<()> {
+/// Checks that a command fails with exit code 3 and exactly one error, which names the `cause`. Returns the error.
+pub(super) fn check_unavailable(host: &Host, argv: &[&str], cause: &str) -> anyhow::Result<String> {
     let output = host.run(argv)?;
     let (code, all) = (output.status.code(), output.unexpected("should have been rejected"));
     let stderr = output.refused()?;
@@ -250,5 +258,5 @@ fn check_unavailable(host: &Host, argv: &[&str], cause: &str) -> anyhow::Result<
     ensure!(code == Some(3), "{code:?}: {all}");
     let errors = stderr.lines().filter(|line| line.starts_with("error")).count();
     ensure!(errors == 1, "{errors} errors: {all}");
-    Ok(())
+    Ok(stderr)
 }

@@ -8,7 +8,7 @@ mod services;
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{Kind, LIMIT, bootstrap_config, config, text, token};
+use super::cluster::{Kind, LIMIT, await_ready_count, bootstrap_config, config, text, token};
 use super::guest::Guest;
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
@@ -50,7 +50,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let refusal =
         n1.run(&["blixard", "cluster", "network", "enable", "--range", "10.81.0.0/16"])?.refused()?;
     ensure!(refusal.contains("10.81.") && refusal.contains("--range"), "{refusal}");
-    n1.run_ok(&["blixard", "deploy", &fixture::prepare(n1, Fixture::Network)?])?;
+    fixture::deploy(n1, Fixture::Network)?;
     n1.await_success("blixard network check")?;
     let (web, db, probe) = (Shell::of(n1, WEB)?, Shell::of(n1, DB)?, Shell::of(n1, PROBE)?);
     ensure!(n1.run_ok(&["blixard", "vm", "list"])?.contains(&db.address), "`vm list` lacks the address");
@@ -119,7 +119,7 @@ fn install(test_cluster: &TestCluster, binaries: &Binaries) -> anyhow::Result<()
             host.run_ok(&["blixard", "cluster", "init"])?;
         }
     }
-    first.await_success("[ $(blixard node list | grep -cw ready) = 3 ]").map(drop)
+    await_ready_count(first, 3)
 }
 
 /// `probe` may reach `db`, but not under the address of `web`.

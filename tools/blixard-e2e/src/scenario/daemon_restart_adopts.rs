@@ -25,8 +25,7 @@ const DISTURBANCES: [(&str, &str); 4] = [
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.node()?;
-    let guests = fixture::prepare(host, Fixture::Guests)?;
-    host.run_ok(&["blixard", "deploy", &guests])?;
+    fixture::deploy(host, Fixture::Guests)?;
     let [hello, world] = ["hello", "world"].map(|name| Guest { host, name });
     for guest in [hello, world] {
         guest.await_boot_after(0)?;

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use anyhow::ensure;
 
 use super::Context;
-use super::cluster::{Kind, init, join};
+use super::cluster::{Kind, await_ready_count, init, join};
 use crate::browser::{Browser, ENTER, TAB};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::runners::{self, Runner};
+use crate::runners::{self, Runner, pinned_to_name};
 
 const HOSTILE: &str = "<script>window.injected = 1</script>";
 const SECRET: &str = "hunter2";
@@ -37,7 +37,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     init(server, &binaries, Kind::AllRoles, settings)?;
     join(second, &binaries, server, Kind::Host)?;
     join(third, &binaries, server, Kind::Host)?;
-    server.await_success("[ $(blixard node list | grep -cw ready) = 3 ]")?;
+    await_ready_count(server, 3)?;
     server.write("/srv/policy/flake.nix", POLICY, 0o644)?;
     server.run_ok(&["blixard", "cluster", "apply", "/srv/policy"])?;
 
@@ -71,11 +71,7 @@ fn flake(server: &Host, web_mib: u32) -> anyhow::Result<&'static str> {
             r#"tenant = "{tenant}"; resources = {{ vcpus = 1; memoryMib = {mib}; overheadMib = 16; }}; {rest}"#
         )
     };
-    let on = |node| {
-        format!(
-            r#"placement.constraints = [ {{ label = "blixard/node"; operator = "in"; values = [ "{node}" ]; }} ];"#
-        )
-    };
+
     let web = spec(
         "shop",
         web_mib,
@@ -86,12 +82,12 @@ fn flake(server: &Host, web_mib: u32) -> anyhow::Result<&'static str> {
     let api = spec(
         "shop",
         1024,
-        &format!(r#"agent.transport = "serial"; labels.note = "{HOSTILE}"; {}"#, on("n2")),
+        &format!(r#"agent.transport = "serial"; labels.note = "{HOSTILE}"; {}"#, pinned_to_name("n2")),
     );
     let db = spec(
         "shop",
         2048,
-        &(on("n3") + r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 64; } ];"#),
+        &(pinned_to_name("n3") + r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 64; } ];"#),
     );
     let (small, task) =
         (spec("ops", 768, ""), spec("ops", 256, r#"kind = "task"; schedule.cron = "0 3 29 2 *";"#));
@@ -293,7 +289,7 @@ impl Test<'_> {
     }
 
     fn real_guest_has_a_root_shell_and_a_journal(&self) -> anyhow::Result<()> {
-        self.server.run_ok(&["blixard", "deploy", &fixture::prepare(self.server, Fixture::RealGuest)?])?;
+        fixture::deploy(self.server, Fixture::RealGuest)?;
         self.visit("vms/default/web/terminal", "Not connected")?;
         self.browser.click("#connect")?;
         self.browser.await_text("#terminal-status", "Connected")?;

@@ -59,6 +59,8 @@ fn is_copying(ledger: Ledger<'_>) -> String {
 
 const IS_UPLOADING: &str = r#"pgrep -f "^[^ ]*restic .* backup ""#;
 const KILL_DAEMON: &str = "systemctl kill --signal=KILL --kill-whom=main blixardd";
+const KILL_MIRROR: &str = "systemctl kill --signal=KILL 'blixard-confined-mirror-*'";
+const STOP_MIRROR: &str = "systemctl kill --signal=STOP 'blixard-confined-mirror-*'";
 
 /// Waits for an operation, also while the daemon restarts.
 fn await_operation(host: &Host, id: u64) -> anyhow::Result<()> {

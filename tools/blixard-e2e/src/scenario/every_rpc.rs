@@ -15,8 +15,7 @@ const REPORT: Runner<'_> =
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let host = &context.host()?;
-    host.install_blixard_with(&binaries, "[node]\nname = \"n1\"\n[api]\nlisten = \"127.0.0.1:7443\"\n")?;
+    let host = &context.node_with("[api]\nlisten = \"127.0.0.1:7443\"\n")?;
     host.copy_in(&binaries.writers, "/usr/local/bin/blixard-bench", 0o755)?;
     let flake = runners::write(host, &[CHECKOUT, REPORT])?;
     host.run_ok(&["blixard", "deploy", flake])?;

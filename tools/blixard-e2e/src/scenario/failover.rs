@@ -2,8 +2,6 @@
 //!
 //! All test hosts share one kernel, so their events can be compared on one clock.
 
-#![allow(clippy::print_stdout, reason = "failover scenarios print their measurements")]
-
 pub(super) mod backup_restore;
 pub(super) mod builder_killed;
 pub(super) mod cluster_secrets;
@@ -13,7 +11,6 @@ pub(super) mod drain;
 pub(super) mod failover_paused;
 pub(super) mod fast_rollback;
 pub(super) mod fence_under_load;
-pub(super) mod figures;
 pub(super) mod full_disk;
 pub(super) mod host_only_node;
 pub(super) mod host_shutdown;
@@ -36,7 +33,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::Context;
-use super::cluster::{Kind, await_voters, bootstrap_config, config, token};
+use super::cluster::{Kind, start_cluster_with};
 use super::guest::Guest;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -72,7 +69,7 @@ impl Trio {
         fixture: Fixture,
         vms: &[&str],
     ) -> anyhow::Result<Self> {
-        let hosts = cluster_of_three(context, |_, config| format!("{config}[fencing]\n{fencing}"))?;
+        let hosts = start_cluster_with(context, [Kind::AllRoles; 3], &format!("[fencing]\n{fencing}"))?;
         let [first, ..] = &hosts;
         for host in &hosts {
             build_everywhere(host, fixture, vms)?;
@@ -117,20 +114,15 @@ impl Trio {
 
     /// Like `run_of`, but waits: the monitor may see a new run later than the cluster.
     fn await_run(&self, vm: &str) -> anyhow::Result<Span> {
-        wait::until(&format!("{vm} to be seen running"), LIMIT, || {
-            Ok(self.run_of(vm).map_or_else(|error| Seen::Instead(error.to_string()), Seen::Done))
-        })
+        wait::for_success(&format!("{vm} to be seen running"), LIMIT, || self.run_of(vm))
     }
 
     /// Waits until a VM runs on a host other than `than`.
     fn await_elsewhere(&self, vm: &str, than: &str) -> anyhow::Result<Span> {
         wait::until(&format!("{vm} to run on a host other than {than}"), LIMIT, || {
             let spans = self.watch.spans();
-            let there = spans.iter().find(|span| span.vm == vm && span.host != than && span.to.is_none());
-            Ok(match there {
-                Some(span) => Seen::Done(span.clone()),
-                None => Seen::Instead(format!("{spans:?}")),
-            })
+            let run = spans.iter().find(|span| span.vm == vm && span.host != than && span.to.is_none());
+            Ok(run.cloned().map_or_else(|| Seen::Instead(format!("{spans:?}")), Seen::Done))
         })
     }
 
@@ -196,26 +188,8 @@ impl Trio {
     }
 }
 
-/// Creates a cluster of three nodes with every role. `configured` adjusts each node's configuration.
-fn cluster_of_three(
-    context: &mut Context,
-    configured: impl Fn(&Host, String) -> String,
-) -> anyhow::Result<[Host; 3]> {
-    let binaries = context.binaries()?;
-    let hosts = context.hosts::<3>()?;
-    let [first, others @ ..] = &hosts;
-    first.install_blixard_with(&binaries, &configured(first, bootstrap_config(first, Kind::AllRoles)))?;
-    first.run_ok(&["blixard", "cluster", "init"])?;
-    for other in others {
-        other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
-        other.install_blixard_with(&binaries, &configured(other, config(other, Kind::AllRoles)))?;
-    }
-    await_voters(first, 3)?;
-    Ok(hosts)
-}
-
 /// Returns the name of a host's current lease.
-fn lease_of(host: &Host) -> anyhow::Result<String> {
+pub(super) fn lease_of(host: &Host) -> anyhow::Result<String> {
     let status = host.run_ok(&["cat", blixard_model::lease_watchdog::WATCHDOG_STATUS])?;
     Ok(status.split(' ').next().unwrap_or_default().to_owned())
 }
@@ -226,10 +200,12 @@ fn await_healthy(queried: &Host, vm: &str) -> anyhow::Result<()> {
 
 /// Waits for the event that a lost host has returned.
 fn await_back(queried: &Host) -> anyhow::Result<()> {
-    wait::until("the lost host to be back", LIMIT, || {
-        let events = queried.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
-        Ok(if events.contains("node-back") { Seen::Done(()) } else { Seen::Instead(events) })
-    })
+    wait::for_text("node-back", LIMIT, || events_or_nothing(queried)).map(drop)
+}
+
+/// The cluster's events as JSON. Empty while the daemon does not respond.
+fn events_or_nothing(queried: &Host) -> anyhow::Result<String> {
+    Ok(queried.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout)
 }
 
 /// Builds a fixture in the host's own store. The killed host could otherwise hold the only copy, and the measurements

@@ -4,10 +4,10 @@ use anyhow::ensure;
 
 use super::Context;
 use super::guest::Guest;
-use crate::Workspace;
 use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
+use crate::{Workspace, expect_texts};
 
 const CONFIGURATION: &str = "checks/offline/snapshots/blixardd.toml";
 
@@ -32,7 +32,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell(&format!("cd {DIR}/blixard && nix run .#deploy"))?;
     deploys_with_token(host)?;
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
-    ensure!(hello.shutdowns()? == 1, "the guest was not asked to shut down: {}", hello.console()?);
+    hello.check_shutdowns(1)?;
     host.run_ok(&["blixard", "vm", "delete", "hello"])?;
     deploys_its_own_flake_from_anywhere(host)?;
     applies_policy(host)?;
@@ -64,8 +64,7 @@ fn deploys_with_token(host: &Host) -> anyhow::Result<()> {
     let token = host.await_success("blixard token create admin --address 127.0.0.1:7443")?;
     let variables = format!("BLIXARD_SOCKET=/nonexistent BLIXARD_TOKEN={}", token.trim());
     let message = host.shell(&format!("cd {DIR}/blixard && {variables} nix run .#deploy 2>&1"))?;
-    ensure!(message.contains("using BLIXARD_TOKEN") && message.contains("1 VM is up to date"), "{message}");
-    Ok(())
+    expect_texts(&message, &["using BLIXARD_TOKEN", "1 VM is up to date"])
 }
 
 /// Replaces `blixard` on the host with a script that prints its arguments.

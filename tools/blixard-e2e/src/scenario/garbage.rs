@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::Context;
 use super::bad_input::Baseline;
@@ -35,8 +36,7 @@ const CHATTY: &str = r#"{
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.node()?;
-    let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;
-    host.run_ok(&["blixard", "deploy", &sleeper])?;
+    fixture::deploy(host, Fixture::Sleepers(1))?;
     let before = Baseline::of(host)?;
     let daemon = host.main_pid("blixardd")?;
     let at_rest = host.memory_kib(&daemon, "VmRSS")?;
@@ -50,17 +50,12 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
     ensure!(host.main_pid("blixardd")? == daemon, "the daemon was restarted");
     let at_end = host.memory_kib(&daemon, "VmRSS")?;
-    report(at_rest, at_end);
+    println!("daemon memory: {at_rest} KiB idle, {at_end} KiB at the end");
     ensure!(
         at_end < at_rest + MEMORY_KIB,
         "the daemon grew from {at_rest} KiB to {at_end} KiB, by more than {MEMORY_KIB} KiB"
     );
     Ok(())
-}
-
-#[allow(clippy::print_stdout, reason = "a figure for the developer at the terminal")]
-fn report(at_rest: u64, at_end: u64) {
-    println!("daemon memory: {at_rest} KiB idle, {at_end} KiB at the end");
 }
 
 /// Sends random bytes, a partial HTTP/2 preface, and a preface followed by random bytes.
@@ -95,13 +90,7 @@ fn noise(host: &Host) -> anyhow::Result<()> {
 }
 
 fn idle_connections(host: &Host) -> anyhow::Result<()> {
-    rustix::process::setrlimit(
-        rustix::process::Resource::Nofile,
-        rustix::process::Rlimit {
-            current: Some(8192),
-            ..rustix::process::getrlimit(rustix::process::Resource::Nofile)
-        },
-    )?;
+    setrlimit(Resource::Nofile, Rlimit { current: Some(8192), ..getrlimit(Resource::Nofile) })?;
     let socket = host.see(SOCKET)?;
     let open: Vec<UnixStream> = (0..IDLE).map(|_| connect(&socket)).collect::<anyhow::Result<_>>()?;
     served(host)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::cluster::text;
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
@@ -64,6 +65,22 @@ impl Guest<'_> {
         Ok(self.lines_on_current_host()?.iter().map(|line| line.matches(words).count()).sum())
     }
 
+    /// Checks that `words` occur exactly this often in the console output on the VM's current host.
+    pub(super) fn check_printed(self, words: &str, expected: usize) -> anyhow::Result<()> {
+        let count = self.console_count(words)?;
+        ensure!(
+            count == expected,
+            "{words:?} was printed {count} times, not {expected}: {}",
+            self.console()?
+        );
+        Ok(())
+    }
+
+    /// Checks the number of the guest's graceful shutdowns.
+    pub(super) fn check_shutdowns(self, expected: usize) -> anyhow::Result<()> {
+        self.check_printed(&format!("blixard-guest {} down", self.name), expected)
+    }
+
     /// Counts the guest's graceful shutdowns.
     pub(super) fn shutdowns(self) -> anyhow::Result<usize> {
         self.console_count(&format!("blixard-guest {} down", self.name))
@@ -109,22 +126,23 @@ impl Guest<'_> {
         self.host.json(&format!("vm show {}", self.name))
     }
 
+    /// Waits until the output of `vm show` meets a condition, and returns it.
+    pub(super) fn await_shown(self, what: &str, is_met: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        wait::until(&format!("{} to {what}", self.name), LIMIT, || {
+            let shown = self.shown()?;
+            Ok(if is_met(&shown) { Seen::Done(shown) } else { Seen::Instead(shown.to_string()) })
+        })
+    }
+
     /// Waits until the VM has this status.
     pub(super) fn await_status(self, status: &str) -> anyhow::Result<Value> {
-        wait::until(&format!("{} to be {status}", self.name), LIMIT, || {
-            let shown = self.shown()?;
-            let there = field(&shown, "status") == status;
-            Ok(if there { Seen::Done(shown) } else { Seen::Instead(shown.to_string()) })
-        })
+        self.await_shown(&format!("be {status}"), |shown| field(shown, "status") == status)
     }
 
     /// Waits until the VM's reason contains `words`.
     pub(super) fn await_reason(self, words: &str) -> anyhow::Result<()> {
-        wait::until(&format!("{} to report {words:?}", self.name), LIMIT, || {
-            let shown = self.shown()?;
-            let reported = field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(words));
-            Ok(if reported { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
-        })
+        self.await_shown(&format!("report {words:?}"), |shown| text(shown, "reason").contains(words))
+            .map(drop)
     }
 
     /// Waits until a task with `restart.burst = 2` has failed permanently.

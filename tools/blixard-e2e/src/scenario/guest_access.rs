@@ -8,6 +8,7 @@ use blixard_model::lease_watchdog::{WATCHDOG_STATUS, WatchdogStatus};
 use super::Context;
 use super::cluster::{Kind, LIMIT, init, join, text};
 use super::guest::Guest;
+use crate::expect_texts;
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::wait::{self, Seen};
@@ -225,8 +226,7 @@ fn copies_keep_content(caller: &Host, dir: &str) -> anyhow::Result<()> {
         blixard vm cp box:{dir}/large-copy .
         test "$(sha256sum < large-copy)" = "$(sha256sum < large)""#
     ))?;
-    let error = caller.run(&["blixard", "vm", "cp", "box:/missing", "/root/missing"])?.refused()?;
-    ensure!(error.contains("/missing"), "{error}");
+    caller.run(&["blixard", "vm", "cp", "box:/missing", "/root/missing"])?.refused_with("/missing")?;
     caller.shell("test ! -e /root/missing").map(drop)
 }
 
@@ -238,9 +238,7 @@ fn forward_reaches_guest_port(caller: &Host) -> anyhow::Result<()> {
         let script = format!("echo {word} | socat -t 30 - TCP:{}", address.trim());
         expect_output(caller, &script, &format!("{word}\n"))?;
     }
-    let error = caller.run(&["blixard", "vm", "forward", "box", "7002", "--stdio"])?.refused()?;
-    ensure!(error.contains("7002"), "{error}");
-    Ok(())
+    caller.run(&["blixard", "vm", "forward", "box", "7002", "--stdio"])?.refused_with("7002")
 }
 
 /// Kills the daemon of `host` during a copy in each direction. `dir` is a writable directory in the guest.
@@ -269,11 +267,7 @@ pub(super) fn killed_daemon_leaves_no_partial_copy(
         caller.await_success(&format!("entries=$({list_target}); test -n \"$entries\""))?;
         host.run_ok(&["systemctl", "kill", "--signal=KILL", "--kill-whom=main", "blixardd"])?;
         caller.await_success("grep failed /root/code")?;
-        let error = caller.run_ok(&["cat", "/root/error"])?;
-        ensure!(
-            error.contains("lost the connection") && error.contains(name),
-            "`vm cp {paths}` printed: {error}"
-        );
+        expect_texts(&caller.run_ok(&["cat", "/root/error"])?, &["lost the connection", name])?;
         caller.await_success(&format!("blixard vm exec {name} -- true"))?;
         caller.await_success(&format!("entries=$({list_target}); test -z \"$entries\""))?;
     }

@@ -8,7 +8,7 @@ use super::guest::{Guest, field};
 use super::guest_access::killed_daemon_leaves_no_partial_copy;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::web_guest;
+use crate::{expect_texts, web_guest};
 
 const FAILURE_LINE: &str = "the database schema is too old";
 
@@ -142,9 +142,7 @@ fn deploy_failing_unit(guest: Guest<'_>, flake: &str) -> anyhow::Result<()> {
     let output = guest.host.run(&["blixard", "deploy", flake])?;
     let printed = format!("{}{}", output.stdout, output.stderr);
     output.refused()?;
-    for words in ["migrate.service", FAILURE_LINE, "rolled back"] {
-        ensure!(printed.contains(words), "`deploy` did not print {words:?}: {printed}");
-    }
+    expect_texts(&printed, &["migrate.service", FAILURE_LINE, "rolled back"])?;
     let shown = guest.await_status("healthy")?;
     ensure!(field(&shown, "runningGeneration") == 1, "{shown}");
     Ok(())

@@ -8,7 +8,7 @@ use blixard_model::definition::Identity;
 use super::Context;
 use super::guest::Guest;
 use crate::checkouts;
-use crate::fixture::{self, Fixture};
+use crate::fixture::Fixture;
 use crate::host::Host;
 
 const VM: &str = "nameless";
@@ -21,10 +21,7 @@ const NEXT_SECRET: &str = "c6a2-identity-second-3f18";
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (lib, microvm) = context.stand_in_sources()?;
     let host = &context.node()?;
-    checkouts::prepare(host, &lib, &microvm)?;
-    checkouts::prepare_ours(host)?;
-    let flake = fixture::prepare(host, Fixture::GuestUnits)?;
-    host.run_ok(&["nix", "flake", "lock", &flake])?;
+    let flake = checkouts::prepare_fixture(host, &lib, &microvm, Fixture::GuestUnits)?;
 
     host.write(SECRET_FILE, SECRET, 0o600)?;
     host.run_ok(&["blixard", "deploy", &format!("{flake}#{VM}")])?;

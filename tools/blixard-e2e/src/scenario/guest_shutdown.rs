@@ -28,7 +28,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     failed_check_names_units(resets)?;
     let printed = host.shell("blixard vm stop resets 2>&1")?;
     ensure!(!printed.contains("killed"), "{printed}");
-    ensure!(resets.console_count(REBOOTED)? == 1, "{}", resets.console()?);
+    resets.check_printed(REBOOTED, 1)?;
 
     // This is the setting that the guest module has under Firecracker.
     exec(
@@ -38,7 +38,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     )?;
     let first_run = deaf.main_pid()?.unwrap_or_default();
     drain(host, 1)?;
-    ensure!(deaf.console_count(REBOOTED)? == 1, "{}", deaf.console()?);
+    deaf.check_printed(REBOOTED, 1)?;
 
     host.shell("sleep 3; ! journalctl | grep 'run.service: Scheduled restart'")?;
 

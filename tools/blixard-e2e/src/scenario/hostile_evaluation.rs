@@ -1,7 +1,5 @@
 //! Flakes and builds that exceed their limits are stopped without affecting the daemon.
 
-#![allow(clippy::print_stdout, reason = "a scenario's figures are for the developer at the terminal")]
-
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -59,8 +57,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     // Small enough for a build to fill quickly.
     host.shell("mkdir -p /nix/store; mount -t tmpfs -o size=1g,mode=1775,gid=nixbld tmpfs /nix/store")?;
-    let config = format!("[node]\nname = \"{}\"\n{LIMITS}", host.name());
-    host.install_blixard_with(&context.binaries()?, &config)?;
+    host.install_single_node(&context.binaries()?, LIMITS)?;
     let guests = fixture::prepare(host, Fixture::Guests)?;
     host.run_ok(&["blixard", "deploy", &guests]).context("deploying a valid flake within the limits")?;
     let hostile = fixture::prepare(host, Fixture::Hostile)?;
@@ -151,10 +148,7 @@ fn interrupt_stops_builders(host: &Host, hostile: &str) -> anyhow::Result<()> {
     host.shell(&format!(
         "systemd-run --unit=building --collect --setenv=HOME=/root blixard deploy '{hostile}#hangs'"
     ))?;
-    wait::until("the builder to start", STOP_LIMIT, || {
-        let builders = host.shell(BUILDERS)?;
-        Ok(if builders.contains("sleep infinity") { Seen::Done(()) } else { Seen::Instead(builders) })
-    })?;
+    wait::for_text("sleep infinity", STOP_LIMIT, || host.shell(BUILDERS))?;
     host.run_ok(&["systemctl", "kill", "--signal=INT", "building.service"])?;
     let (left, gone) = wait::timed(|| nothing_is_left(host));
     println!("builders end {:.1} s after Ctrl-C", gone.as_secs_f64());

@@ -12,20 +12,16 @@ use anyhow::ensure;
 use super::Context;
 use super::cluster::leader;
 use crate::browser::Browser;
+use crate::expect_text;
 use crate::host::Host;
 use crate::ingress::{self, Client, Guest, Site, curl};
 
 const FLOATING: &str = "10.77.0.50";
 const DOMAINS: &str = r#""wiki.example.test" "BÜCHER.example.test" "*.home.example.test" "nas.home.example.test" "own.example.test""#;
 
-fn expect(output: &str, wanted: &str) -> anyhow::Result<()> {
-    ensure!(output.contains(wanted), "expected {wanted:?} in:\n{output}");
-    Ok(())
-}
-
 /// Checks that a command fails with this text.
 fn refused(host: &Host, command: &str, wanted: &str) -> anyhow::Result<()> {
-    expect(&host.shell(&format!("if {command}; then exit 1; fi 2>&1"))?, wanted)
+    expect_text(&host.shell(&format!("if {command}; then exit 1; fi 2>&1"))?, wanted)
 }
 
 fn web(domains: &str) -> Guest {
@@ -42,7 +38,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     site.nodes.into_iter().try_for_each(start_keepalived)?;
 
     // Without ACME, plain HTTP works at once.
-    expect(&ingress::deploy(first, &[&web(r#""wiki.example.test""#)])?, "URL: http://wiki.example.test")?;
+    expect_text(
+        &ingress::deploy(first, &[&web(r#""wiki.example.test""#)])?,
+        "URL: http://wiki.example.test",
+    )?;
     site.outside.await_success(&format!("{} -f wiki.example.test", curl(FLOATING)))?;
     browser_opens_the_page(site)?;
 
@@ -114,5 +113,5 @@ fn nothing_fails_in_maintenance(site: Site<'_>) -> anyhow::Result<()> {
         line.starts_with("blixard_ingress_requests_total") && line.contains("2xx") && !line.ends_with(" 0.0")
     };
     ensure!(metrics.lines().any(counted), "no request is counted:\n{metrics}");
-    expect(&metrics, "blixard_ingress_certificate_expiry_timestamp_seconds{")
+    expect_text(&metrics, "blixard_ingress_certificate_expiry_timestamp_seconds{")
 }

@@ -1,8 +1,6 @@
 //! Deploys flakes that only the caller has. The caller is in the group `blixard` but cannot write to the machine's
 //! store, as if on another machine. The uploaded flake must evaluate to the same derivation as it does locally.
 
-#![allow(clippy::print_stdout, reason = "a scenario's figures are for the developer at the terminal")]
-
 mod failures;
 mod inputs;
 mod trees;
@@ -14,7 +12,7 @@ use anyhow::{Context as _, ensure};
 use super::Context;
 use crate::host::Host;
 use crate::process::Output;
-use crate::wait::{self, Seen};
+use crate::wait;
 
 const LIMIT: Duration = Duration::from_mins(10);
 /// The caller, her home directory, and the private store that `blixard` falls back to.
@@ -65,6 +63,11 @@ fn runner(name: &str, check: &str, words: &str) -> String {
     RUNNER.replace("@name@", name).replace("@check@", check).replace("@words@", words)
 }
 
+/// A flake whose only VM is a [`runner`].
+fn single_vm_flake(name: &str, check: &str, words: &str) -> String {
+    format!("{{ outputs = {{ self }}: {{ microvms.{name} = {}; }}; }}", runner(name, check, words))
+}
+
 /// Runs a script in the owner's login shell.
 fn owner(host: &Host, script: &str) -> anyhow::Result<Output> {
     let script = format!(
@@ -97,10 +100,7 @@ fn deploy_log(host: &Host) -> anyhow::Result<String> {
 
 /// Waits for the background command and returns its output.
 fn ended(host: &Host) -> anyhow::Result<String> {
-    wait::until("the deploy to end", LIMIT, || {
-        let printed = deploy_log(host)?;
-        Ok(if printed.contains("exit ") { Seen::Done(printed) } else { Seen::Instead(printed) })
-    })
+    wait::for_text("exit ", LIMIT, || deploy_log(host))
 }
 
 /// Checks that the deployed derivation equals the owner's local evaluation.

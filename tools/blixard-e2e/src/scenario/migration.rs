@@ -6,7 +6,7 @@ use super::Context;
 use super::bad_input::{Expected, check, refused};
 use super::guest::{Guest, field};
 use crate::host::Host;
-use crate::{Workspace, checkouts};
+use crate::{Workspace, checkouts, expect_texts};
 
 const FLAKE: &str = "/root/migration";
 const OLD_DISK: &str = "/root/old.img";
@@ -87,18 +87,17 @@ fn dry_run_makes_the_checks_of_a_start(host: &Host) -> anyhow::Result<()> {
             >>/etc/blixard/blixardd.toml
         systemctl restart blixardd"#,
     )?;
-    let printed = host.shell(&format!("blixard deploy --dry-run {} 2>&1", configuration("obstructed")))?;
-    for obstacle in [
-        "cannot write to /var/lib/old/tty.sock",
-        "it leads to /srv/real.img",
-        "it is read-only for blixardd",
-        "only root may enter /srv/images/private",
-        "with absent0: the host has no such interface",
-        "/srv/absent: the directory does not exist",
-    ] {
-        ensure!(printed.contains(obstacle), "no `{obstacle}` in {printed}");
-    }
-    Ok(())
+    expect_texts(
+        &host.shell(&format!("blixard deploy --dry-run {} 2>&1", configuration("obstructed")))?,
+        &[
+            "cannot write to /var/lib/old/tty.sock",
+            "it leads to /srv/real.img",
+            "it is read-only for blixardd",
+            "only root may enter /srv/images/private",
+            "with absent0: the host has no such interface",
+            "/srv/absent: the directory does not exist",
+        ],
+    )
 }
 
 fn configuration_name_is_mapped(host: &Host) -> anyhow::Result<()> {

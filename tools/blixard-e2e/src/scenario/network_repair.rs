@@ -169,8 +169,6 @@ fn damage_is_repaired(Nodes { home, .. }: Nodes<'_>) -> anyhow::Result<()> {
     }
     home.await_success("blixard network check")?;
     home.shell("ip route add 10.99.0.0/16 dev vpn0 table 52")?;
-    let refusal =
-        home.run(&["blixard", "cluster", "network", "enable", "--range", "10.99.0.0/24"])?.refused()?;
-    ensure!(refusal.contains("overlaps the route 10.99.0.0/16"), "{refusal}");
-    Ok(())
+    home.run(&["blixard", "cluster", "network", "enable", "--range", "10.99.0.0/24"])?
+        .refused_with("overlaps the route 10.99.0.0/16")
 }

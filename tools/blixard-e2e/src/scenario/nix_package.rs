@@ -53,7 +53,6 @@ pub(crate) fn builds(context: &mut Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "prints the numbers of tests")]
 pub(crate) fn tests(context: &mut Context) -> anyhow::Result<()> {
     let host = &prepare(context)?;
     let workspace = &context.workspace;

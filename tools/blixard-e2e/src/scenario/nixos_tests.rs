@@ -4,8 +4,6 @@
 //! `real_nixos_tests` boots a test's own machines as containers. `nixos_tests` has stand-ins for the NixOS of hosts and
 //! guests, so it verifies a test's claims about Blixard but nothing about NixOS.
 
-#![expect(clippy::print_stdout, reason = "a test runs for minutes, so its progress goes to the log")]
-
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};

@@ -15,8 +15,7 @@ impl Context {
     /// A NixOS machine with an installed node and the user `alice`, whose steps are in /root/steps.sh.
     pub fn laptop(&mut self) -> anyhow::Result<Host> {
         let systems = self.build_nixos(&["dev"])?;
-        let host = self.nixos_cluster(&systems, &["dev.laptop"])?.host(0)?.clone();
-        systems.load_build_inputs(&host)?;
+        let host = self.nixos_host(&systems, "dev.laptop")?.clone();
         steps::run(&host, "checks/harness/app", "prepare")?;
         Ok(host)
     }

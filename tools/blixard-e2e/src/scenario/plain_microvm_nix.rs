@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use super::Context;
 use super::bad_input::{Baseline, Expected, refused};
 use super::guest::{Guest, field};
-use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
+use crate::{checkouts, expect_texts};
 
 const FLAKE: &str = "/root/fixtures/plain-microvm-nix";
 
@@ -37,18 +37,14 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let listed = Guest { host, name: "listed" };
     listed.await_boot_after(0)?;
     listed.await_status("healthy")?;
-    ensure!(
-        listed.console_count("reads the store by virtiofs")? == 1,
-        "the guest did not read the store: {}",
-        listed.console()?
-    );
+    listed.check_printed("reads the store by virtiofs", 1)?;
     host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#listed")])?;
     let both = [format!("{FLAKE}#listed"), format!("{FLAKE}#nixosConfigurations.web")];
     let printed = host.run_ok(&["blixard", "deploy", "-o", "json", &both[0], &both[1]])?;
     ensure!(printed.contains("/listed") && printed.contains("/web"), "{printed}");
 
     host.run_ok(&["blixard", "vm", "stop", "web"])?;
-    ensure!(web.shutdowns()? == 1, "the guest was not asked to shut down: {}", web.console()?);
+    web.check_shutdowns(1)?;
     ensure!(!has_tap(host)?, "the tap outlived its guest");
     host.run_ok(&["blixard", "vm", "start", "web"])?;
     web.await_boot_after(1)?;
@@ -114,9 +110,7 @@ fn runner_environment_is_correct(web: Guest<'_>) -> anyhow::Result<()> {
         ensure!(user.trim() == "microvm", "the {process} runs as {user}");
     }
     let link = host.run_ok(&["ip", "-details", "link", "show", "dev", "vm-web"])?;
-    for words in ["master br0", "multi_queue", "user microvm", "alias blixard:default/web"] {
-        ensure!(link.contains(words), "the tap lacks `{words}`: {link}");
-    }
+    expect_texts(&link, &["master br0", "multi_queue", "user microvm", "alias blixard:default/web"])?;
     let home = "/var/lib/blixard/vms/default/web";
     let owner = host.run_ok(&["stat", "-c", "%U:%G %a", home])?;
     ensure!(owner.trim() == "microvm:kvm 700", "{home} is {owner}");
@@ -134,9 +128,7 @@ fn macvtap_reaches_the_lan(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#nixosConfigurations.direct")])?;
     host.await_success("ip netns exec lan curl -sS --max-time 2 10.82.0.2 | grep 'hello from direct'")?;
     let link = host.run_ok(&["ip", "-details", "link", "show", "dev", "vm-direct"])?;
-    for words in ["vm-direct@lan0", "macvtap mode bridge", "02:00:00:00:77:05"] {
-        ensure!(link.contains(words), "the macvtap lacks `{words}`: {link}");
-    }
+    expect_texts(&link, &["vm-direct@lan0", "macvtap mode bridge", "02:00:00:00:77:05"])?;
     host.run_ok(&["blixard", "vm", "delete", "direct"])?;
     host.await_success("! ip link show dev vm-direct && ! test -e /var/lib/blixard/vms/default/direct")
         .map(drop)

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::cluster::{Kind, init, join};
+use crate::expect_texts;
 use crate::host::Host;
 
 const FLAKE: &str = "/root/plan";
@@ -79,11 +80,7 @@ fn plan(host: &Host, flags: &str) -> anyhow::Result<String> {
 }
 
 fn prints(host: &Host, arguments: &[&str], expected: &[&str]) -> anyhow::Result<()> {
-    let printed = host.run_ok(&[&["blixard"], arguments].concat())?;
-    for text in expected {
-        ensure!(printed.contains(text), "the output of {arguments:?} lacks {text:?}:\n{printed}");
-    }
-    Ok(())
+    expect_texts(&host.run_ok(&[&["blixard"], arguments].concat())?, expected)
 }
 
 /// Checks that a command fails and leaves the cluster state unchanged.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use super::Context;
 use super::guest::{Guest, field};
 use crate::checkouts;
-use crate::fixture::{self, Fixture};
+use crate::fixture::Fixture;
 use crate::host::Host;
 
 const FLAKE: &str = "/root/fixtures/profiles";
@@ -17,10 +17,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     checkouts::make_account(host)?;
     host.shell("ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up")?;
     host.install_blixard_with(&context.binaries()?, "[node]\nname = \"n1\"\n[host]\nbridge = \"br0\"\n")?;
-    checkouts::prepare(host, &lib, &microvm)?;
-    checkouts::prepare_ours(host)?;
-    fixture::prepare(host, Fixture::Profiles)?;
-    host.run_ok(&["nix", "flake", "lock", FLAKE])?;
+    checkouts::prepare_fixture(host, &lib, &microvm, Fixture::Profiles)?;
     check_all_covered(host)?;
 
     minimal(Guest { host, name: "minimal" })?;
@@ -77,23 +74,19 @@ fn with_a_volume(guest: Guest<'_>, mount_point: &str, runs: usize) -> anyhow::Re
     deploy(guest)?;
     guest.healthy()?;
     let seen = |by: usize| format!("blixard-volume {mount_point} was seen by {by} runs");
-    ensure!(guest.console_count(&seen(1))? == 1, "the volume is not new: {}", guest.console()?);
+    guest.check_printed(&seen(1), 1)?;
     guest.host.run_ok(&["blixard", "vm", "restart", guest.name])?;
     guest.await_boot_after(1)?;
     guest.healthy()?;
     let times = if runs == 1 { 2 } else { 1 };
-    ensure!(guest.console_count(&seen(runs))? == times, "expected {runs} runs: {}", guest.console()?);
+    guest.check_printed(&seen(runs), times)?;
     remove(guest)
 }
 
 fn worker(guest: Guest<'_>) -> anyhow::Result<()> {
     guest.host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#{}", guest.name)])?;
     let shown = guest.await_status("succeeded")?;
-    ensure!(
-        guest.console_count("the work is done")? == 1,
-        "the task did not run exactly once: {}",
-        guest.console()?
-    );
+    guest.check_printed("the work is done", 1)?;
     let kind = field(&shown, "spec").get("kind").and_then(|kind| kind.as_str());
     ensure!(kind.context("the spec has no kind")? == "task", "{shown}");
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)
@@ -104,6 +97,6 @@ fn failing_worker(guest: Guest<'_>) -> anyhow::Result<()> {
     // The result is ignored: the task may or may not have failed before `deploy` returns.
     guest.host.run(&["blixard", "deploy", &format!("{FLAKE}#{}", guest.name)])?;
     guest.await_retries_exhausted()?;
-    ensure!(guest.console_count("the work fails")? == 2, "expected two runs: {}", guest.console()?);
+    guest.check_printed("the work fails", 2)?;
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)
 }

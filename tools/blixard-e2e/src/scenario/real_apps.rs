@@ -30,8 +30,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     let systems = harness::build(&context.workspace, &sources, &["apps"])?;
     let script = context.workspace.root().join("checks/harness/apps/steps.sh");
-    let host = context.nixos_cluster(&systems, &["apps.host"])?.host(0)?;
-    systems.load_build_inputs(host)?;
+    let host = context.nixos_host(&systems, "apps.host")?;
     host.shell(&format!("install -Dm644 {}/flake.nix -t /root/infra", systems.path("apps.flake")?))?;
     host.copy_in(&script, SCRIPT, 0o644)?;
     for step in STEPS {

@@ -5,8 +5,8 @@ use anyhow::ensure;
 use super::Context;
 use super::cluster::text;
 use super::guest::{Guest, field};
-use crate::fixture::{self, Fixture};
-use crate::{checkouts, web_guest};
+use crate::fixture::Fixture;
+use crate::{checkouts, expect_text, expect_texts, web_guest};
 
 pub(crate) fn web_server(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
@@ -14,18 +14,14 @@ pub(crate) fn web_server(context: &mut Context) -> anyhow::Result<()> {
     let guest = Guest { host, name: "web" };
 
     host.run_ok(&["blixard", "deploy", &flake])?;
-    let page = fetch_page(guest)?;
-    ensure!(page.contains("Server: nginx") && page.contains("Hello from nginx in a microVM"), "{page}");
+    expect_texts(&fetch_page(guest)?, &["Server: nginx", "Hello from nginx in a microVM"])?;
 
     host.write(&format!("{flake}/index.html"), "The second generation\n", 0o644)?;
     web_guest::commit(host, &flake)?;
     host.run_ok(&["blixard", "deploy", &flake])?;
-    let page = fetch_page(guest)?;
-    ensure!(page.contains("The second generation"), "{page}");
+    expect_text(&fetch_page(guest)?, "The second generation")?;
     ensure!(field(&guest.shown()?, "runningGeneration") == 2, "{}", guest.shown()?);
-    let stops = guest.console_count("reboot: Restarting system")?;
-    ensure!(stops == 1, "systemd did not shut the first generation down: {}", guest.console()?);
-    Ok(())
+    guest.check_printed("reboot: Restarting system", 1)
 }
 
 /// Fetches the page from the guest's address, and checks that the published port serves the same one.
@@ -43,23 +39,19 @@ pub(crate) fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     checkouts::make_account(host)?;
     host.install_blixard(&context.binaries()?)?;
-    checkouts::prepare(host, &lib, &microvm)?;
-    checkouts::prepare_ours(host)?;
-    let flake = fixture::prepare(host, Fixture::GuestUnits)?;
-    host.run_ok(&["nix", "flake", "lock", &flake])?;
+    let flake = checkouts::prepare_fixture(host, &lib, &microvm, Fixture::GuestUnits)?;
 
     let passes = Guest { host, name: "passes" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#passes")])?;
     passes.await_status("succeeded")?;
-    let runs = passes.console_count("PID 1 is systemd, in 0::/system.slice/blixard-worker.service")?;
-    ensure!(runs == 1, "the script ran {runs} times as a unit: {}", passes.console()?);
+    passes.check_printed("PID 1 is systemd, in 0::/system.slice/blixard-worker.service", 1)?;
     for line in [
         "inet 10.213.0.",
         "/32 scope global guest0",
         "route: default via 10.213.0.1 dev guest0 onlink",
         "mtu: 1420",
     ] {
-        ensure!(passes.console_count(line)? == 1, "the console lacks {line:?}: {}", passes.console()?);
+        passes.check_printed(line, 1)?;
     }
 
     host.shell(&format!("blixard deploy {flake}#arguments; blixard task wait arguments"))?;
@@ -74,10 +66,5 @@ pub(crate) fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;
     let shown = fails.await_status("failed")?;
     ensure!(field(&shown, "exitStatus") == 42, "the script's exit status was not reported: {shown}");
-    ensure!(
-        fails.console_count("the task has started")? == 1,
-        "the task failed before its script ran: {}",
-        fails.console()?
-    );
-    Ok(())
+    fails.check_printed("the task has started", 1)
 }

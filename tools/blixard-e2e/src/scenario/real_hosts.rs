@@ -18,7 +18,7 @@ use super::Context;
 use super::cluster::{Kind, config, init, token};
 use crate::checkouts;
 use crate::emulated::EmulatedHost;
-use crate::fixture::{self, Fixture};
+use crate::fixture::Fixture;
 use crate::host::{Binaries, Host};
 
 const FLAKE: &str = "/root/fixtures/kvm";
@@ -30,9 +30,7 @@ fn hosts_with_flake<const COUNT: usize>(context: &mut Context) -> anyhow::Result
     let (lib, microvm) = context.stand_in_sources()?;
     let hosts = context.hosts::<COUNT>()?;
     let builder = hosts.first().context("no hosts")?;
-    checkouts::prepare(builder, &lib, &microvm)?;
-    checkouts::prepare_ours(builder)?;
-    builder.run_ok(&["nix", "flake", "lock", &fixture::prepare(builder, Fixture::Kvm)?])?;
+    checkouts::prepare_fixture(builder, &lib, &microvm, Fixture::Kvm)?;
     Ok(hosts)
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use super::Context;
 use super::cluster::text;
 use super::guest::Guest;
-use crate::Output;
+use crate::expect_text;
 use crate::harness::Systems;
 use crate::host::Host;
 use crate::test_cluster::TestCluster;
@@ -42,9 +42,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     alpha.shell("printf swordfish | blixard secret set db-password")?;
     copy_flake(alpha, systems.path("firstHour.profiles")?, "profiles")?;
-    slowly(alpha, "blixard deploy ./profiles")?.ok()?;
+    alpha.shell_within(BOOT_LIMIT, "blixard deploy ./profiles")?.ok()?;
     host_has_only_the_image(beta, systems.path("firstHour.web")?)?;
-    let output = slowly(alpha, "blixard task wait worker >&2; blixard vm logs worker")?.ok()?;
+    let output =
+        alpha.shell_within(BOOT_LIMIT, "blixard task wait worker >&2; blixard vm logs worker")?.ok()?;
     ensure!(output.contains("the answer is 42"), "the task did not run jq:\n{output}");
 
     await_page(beta, 8081, "It works")?;
@@ -68,11 +69,6 @@ fn ensure_no_failed_unit(listing: &str, machine: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a script that waits for guests to boot.
-fn slowly(host: &Host, script: &str) -> anyhow::Result<Output> {
-    host.run_within(BOOT_LIMIT, &["bash", "-euo", "pipefail", "-c", script], &[])
-}
-
 fn in_guest(host: &Host, name: &str, argv: &[&str]) -> anyhow::Result<String> {
     host.run_ok(&[&["blixard", "vm", "exec", "-n", name, "--"], argv].concat())
 }
@@ -89,14 +85,15 @@ fn copy_flake(host: &Host, source: &str, directory: &str) -> anyhow::Result<()> 
 }
 
 fn control_boots(host: &Host, systems: &Systems) -> anyhow::Result<()> {
-    let console = slowly(host, &format!("{}/bin/microvm-run", systems.path("firstHour.control")?))?.ok()?;
-    ensure!(console.contains("control is running; failed units: []"), "{console}");
-    Ok(())
+    let console = host
+        .shell_within(BOOT_LIMIT, &format!("{}/bin/microvm-run", systems.path("firstHour.control")?))?
+        .ok()?;
+    expect_text(&console, "control is running; failed units: []")
 }
 
 fn example_deploys(host: &Host, systems: &Systems) -> anyhow::Result<()> {
     copy_flake(host, systems.path("firstHour.example")?, "infra")?;
-    let deployment = slowly(host, "cd infra; nix run .#deploy 2>&1")?.ok()?;
+    let deployment = host.shell_within(BOOT_LIMIT, "cd infra; nix run .#deploy 2>&1")?.ok()?;
     ensure!(!deployment.contains("evaluation warning"), "{deployment}");
     await_page(host, 8080, "Welcome to nginx")?;
     for name in ["hello", "site"] {
@@ -113,7 +110,7 @@ fn example_deploys(host: &Host, systems: &Systems) -> anyhow::Result<()> {
 }
 
 fn guest_shuts_down(host: &Host) -> anyhow::Result<()> {
-    slowly(host, "blixard vm stop hello")?.ok()?;
+    host.shell_within(BOOT_LIMIT, "blixard vm stop hello")?.ok()?;
     // The kernel prints this after systemd has stopped every unit and unmounted the disks.
     host.await_success("blixard vm logs hello | grep -E 'reboot: (Power down|Restarting system)'").map(drop)
 }
@@ -122,9 +119,8 @@ fn guest_shuts_down(host: &Host) -> anyhow::Result<()> {
 fn broken_generation_is_rolled_back(host: &Host) -> anyhow::Result<()> {
     let unit = r#"systemd.services.typo = { wantedBy = [ "multi-user.target" ]; script = "ngnix -t"; };"#;
     host.run_ok(&["sed", "-i", &format!("s/site = {{/& {unit}/"), "infra/flake.nix"])?;
-    let plan = slowly(host, "blixard plan ./infra#site")?.ok()?;
-    ensure!(plan.contains("typo.service"), "the plan lacks the new unit:\n{plan}");
-    let error = slowly(host, "blixard deploy ./infra#site")?.refused()?;
+    expect_text(&host.shell_within(BOOT_LIMIT, "blixard plan ./infra#site")?.ok()?, "typo.service")?;
+    let error = host.shell_within(BOOT_LIMIT, "blixard deploy ./infra#site")?.refused()?;
     ensure!(error.contains("typo.service") && error.contains("rolled back"), "{error}");
     Guest { host, name: "site" }.await_status("healthy")?;
     await_page(host, 8080, "Welcome to nginx")?;
@@ -186,7 +182,7 @@ fn database_keeps_a_row(host: &Host) -> anyhow::Result<()> {
     query("create table notes (note text); insert into notes values ('kept')")?;
     let boot_id = || in_guest(host, "database", &["cat", "/proc/sys/kernel/random/boot_id"]);
     let before = boot_id()?;
-    slowly(host, "blixard vm restart database")?.ok()?;
+    host.shell_within(BOOT_LIMIT, "blixard vm restart database")?.ok()?;
     Guest { host, name: "database" }.await_status("healthy")?;
     ensure!(boot_id()? != before, "the database did not restart");
     let rows = query("select note from notes")?;

@@ -4,7 +4,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::Context;
-use super::cluster::{self, Kind, join_with};
+use super::cluster::{self, API_LISTENER, Kind, join_with};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
@@ -25,8 +25,6 @@ HostKey /root/host_key
 AuthorizedKeysFile /etc/ssh/keys/%u
 PerSourcePenalties no
 ";
-
-const API: &str = "[api]\nlisten = \"0.0.0.0:7443\"\n";
 
 /// The flake outputs besides the VM.
 const OUTPUTS: &str = r#"blixard.name = "infra";
@@ -55,7 +53,7 @@ fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
     let [first, second, third, laptop] = &context.hosts()?;
     // The third server is a cluster of its own until it joins, and issues the foreign token.
     for (server, kind) in [(first, Kind::AllRoles), (third, Kind::Witness)] {
-        server.install_blixard_with(&binaries, &(cluster::bootstrap_config(server, kind) + API))?;
+        server.install_blixard_with(&binaries, &(cluster::bootstrap_config(server, kind) + API_LISTENER))?;
     }
     first.run_ok(&["blixard", "cluster", "init"])?;
     let create = |server: &Host, file: &str, through: &[&Host]| {
@@ -65,7 +63,7 @@ fn with_tokens(context: &mut Context) -> anyhow::Result<()> {
     };
     create(third, "/root/foreign.token", &[first])?;
     third.shell(&format!("blixard cluster join {}", cluster::token(first, &[])?))?;
-    join_with(second, &binaries, first, Kind::Witness, API)?;
+    join_with(second, &binaries, first, Kind::Witness, API_LISTENER)?;
     cluster::await_voters(first, 3)?;
     create(first, "/root/admin.token", &[second, third, first])?;
 

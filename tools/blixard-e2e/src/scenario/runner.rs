@@ -1,7 +1,5 @@
 //! Runs a scenario and prints its result. After a failure, also prints the hosts' logs.
 
-#![allow(clippy::print_stdout, reason = "the runner's output is for the developer at the terminal")]
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{Context, Scenario};

@@ -1,4 +1,6 @@
-//! Scenarios on single nodes whose steps are a script in `checks/fixtures`.
+//! Scenarios on single nodes whose steps are a shell script, in `checks/fixtures` or in `flakes/`.
+
+use std::time::Duration;
 
 use super::Context;
 use super::data::servers;
@@ -47,10 +49,7 @@ pub(crate) fn no_leaks(context: &mut Context) -> anyhow::Result<()> {
 pub(super) fn run_no_leaks(host: &Host, binaries: &Binaries, name: &str) -> anyhow::Result<()> {
     ingress::install_guest(host)?;
     // Each VM requests a core.
-    host.install_blixard_with(
-        binaries,
-        &format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 16\n", host.name()),
-    )?;
+    host.install_single_node(binaries, "[host]\ncpu_overcommit = 16\n")?;
     steps::run(host, "checks/fixtures/no-leaks", name)
 }
 
@@ -70,4 +69,17 @@ pub(crate) fn generated_secrets(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard_with(&context.binaries()?, "")?;
     steps::run(host, "checks/fixtures/generated-secrets", "all")
+}
+
+pub(crate) fn real_flakes(context: &mut Context) -> anyhow::Result<()> {
+    run_script(&context.node()?, include_str!("flakes/real_flakes.sh"), Duration::from_mins(10))
+}
+
+pub(crate) fn named_flake(context: &mut Context) -> anyhow::Result<()> {
+    run_script(&context.node()?, include_str!("flakes/named_flake.sh"), Duration::from_mins(5))
+}
+
+fn run_script(host: &Host, script: &str, limit: Duration) -> anyhow::Result<()> {
+    host.write("/root/scenario.sh", script, 0o755)?;
+    host.run_within(limit, &["/root/scenario.sh"], &[])?.ok().map(drop)
 }

@@ -83,8 +83,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["systemd-run", "--unit=nix-calls", "sh", "-c", &keep])?;
     let nix = "[nix]\ncommand = \"/usr/local/bin/recorded-nix\"\n\
                store_command = \"/usr/local/bin/recorded-nix-store\"\n";
-    let config = format!("[node]\nname = \"{}\"\n{nix}", host.name());
-    host.install_blixard_with(&context.binaries()?, &config)?;
+    host.install_single_node(&context.binaries()?, nix)?;
 
     let flake = &fixture::prepare(host, Fixture::Sleepers(VMS))?;
     let first = deploy(host, flake)?;
@@ -252,14 +251,7 @@ fn deploy(host: &Host, flake: &str) -> anyhow::Result<Deployed> {
 /// recorded.
 fn calls(host: &Host) -> anyhow::Result<String> {
     host.shell(&format!("echo END >>{PIPE}"))?;
-    let calls = wait::until("the calls to be recorded", SETTLE_LIMIT, || {
-        let calls = host.run_ok(&["cat", CALLS])?;
-        Ok(if calls.contains("END\n") {
-            Seen::Done(calls.replace("END\n", ""))
-        } else {
-            Seen::Instead(calls)
-        })
-    })?;
+    let calls = wait::for_text("END\n", SETTLE_LIMIT, || host.run_ok(&["cat", CALLS]))?.replace("END\n", "");
     host.run_ok(&["truncate", "--size=0", CALLS])?;
     Ok(calls)
 }

@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 
 use super::Context;
 use super::bad_input::{Baseline, Expected, check};
+use super::cluster::text;
 use super::guest::Guest;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -14,12 +15,14 @@ use crate::wait::{self, Seen};
 const LIMIT: Duration = Duration::from_mins(3);
 const EVALUATIONS: &str = "blixard-confined-evaluate-*.service";
 const DATA: &str = "/var/lib/blixard";
+const STOP_BUS: [&str; 4] = ["systemctl", "stop", "dbus.service", "dbus.socket"];
+const START_BUS: [&str; 4] = ["systemctl", "start", "dbus.socket", "dbus.service"];
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.shell(&format!("mkdir -p {DATA}; mount -t tmpfs -o size=12M,mode=755 tmpfs {DATA}"))?;
     host.install_blixard(&context.binaries()?)?;
-    deploys(host, 1)?;
+    fixture::deploy(host, Fixture::Sleepers(1))?;
     let guests = Baseline::without_daemon(host)?;
 
     for (name, scene) in [
@@ -39,13 +42,8 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Checks that the first sleeper was unaffected and that deployments work again.
 fn check_recovered(before: &Baseline, host: &Host) -> anyhow::Result<()> {
     before.runs_on(host)?;
-    deploys(host, 2).context("deploying afterwards")?;
+    fixture::deploy(host, Fixture::Sleepers(2)).context("deploying afterwards")?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-2"]).map(drop)
-}
-
-fn deploys(host: &Host, sleepers: u32) -> anyhow::Result<()> {
-    let flake = fixture::prepare(host, Fixture::Sleepers(sleepers))?;
-    host.run_ok(&["blixard", "deploy", &flake]).map(drop)
 }
 
 fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
@@ -60,15 +58,9 @@ fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
     let before = Baseline::of(host)?;
 
     host.run_ok(&["systemctl", "stop", "nix-daemon.socket", "nix-daemon.service"])?;
-    let output = host.run(&deploy)?;
-    let refused = check(
-        &output,
-        &Expected {
-            code: 7,
-            mentions: &["cannot connect to socket"],
-            hint: "systemctl status nix-daemon.socket",
-        },
-    );
+    let hint = "systemctl status nix-daemon.socket";
+    let refused =
+        check(&host.run(&deploy)?, &Expected { code: 7, mentions: &["cannot connect to socket"], hint });
     let kept = before.is_kept(host);
     host.run_ok(&["systemctl", "start", "nix-daemon.socket"])?;
     refused.and(kept)?;
@@ -114,22 +106,15 @@ fn with_hung_bus(host: &Host) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, Fixture::Sleepers(3))?;
     host.run_ok(&["systemctl", "kill", "--signal=SIGSTOP", "dbus.service"])?;
     let repair = ["systemctl", "kill", "--signal=SIGCONT", "dbus.service"];
-    let ended = deploy_meanwhile(host, &flake, "evaluating", &repair)?;
-    ensure!(ended.contains("exit 0") && !ended.contains("error"), "the deploy ended with:\n{ended}");
+    check_succeeded(&deploy_meanwhile(host, &flake, "evaluating", &repair)?)?;
     forget(host)
 }
 
 /// A deployment waits for a missing bus, and retries an evaluation during which the bus restarts.
 fn with_restarted_bus(host: &Host) -> anyhow::Result<()> {
-    let stop = ["systemctl", "stop", "dbus.service", "dbus.socket"];
-    let start = ["systemctl", "start", "dbus.socket", "dbus.service"];
     let flake = fixture::prepare(host, Fixture::Sleepers(4))?;
-    host.run_ok(&stop)?;
-    let ended = deploy_meanwhile(host, &flake, "evaluating", &start)?;
-    ensure!(
-        ended.contains("exit 0") && !ended.contains("error"),
-        "without a bus the deploy ended with:\n{ended}"
-    );
+    host.run_ok(&STOP_BUS)?;
+    check_succeeded(&deploy_meanwhile(host, &flake, "evaluating", &START_BUS)?).context("without a bus")?;
 
     // The evaluation must outlast the bus restart.
     let slow = "let spin = depth: if depth == 0 then 0 else builtins.foldl' (_: _: spin (depth - 1)) 0 \
@@ -141,11 +126,7 @@ fn with_restarted_bus(host: &Host) -> anyhow::Result<()> {
         Ok(if units.is_empty() { Seen::Instead(deploy_log(host)?) } else { Seen::Done(()) })
     })?;
     host.run_ok(&["systemctl", "restart", "dbus.service"])?;
-    let ended = await_end(host)?;
-    ensure!(
-        ended.contains("exit 0") && !ended.contains("error"),
-        "on a new bus the deploy ended with:\n{ended}"
-    );
+    check_succeeded(&await_end(host)?).context("on a new bus")?;
     // The abandoned evaluation is stopped in the background.
     host.await_no_output(LIMIT, &format!("systemctl list-units --all --plain --no-legend '{EVALUATIONS}'"))?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-4"])?;
@@ -155,16 +136,10 @@ fn with_restarted_bus(host: &Host) -> anyhow::Result<()> {
 /// Without a bus no VM can start, and the deployment fails at its timeout at the latest. The flake is already built, so
 /// only the start needs the bus.
 fn without_bus(host: &Host) -> anyhow::Result<()> {
-    let flake = fixture::prepare(host, Fixture::Sleepers(3))?;
-    host.run_ok(&["blixard", "deploy", &flake])?;
+    let flake = fixture::deploy(host, Fixture::Sleepers(3))?;
     forget(host)?;
-    host.run_ok(&["systemctl", "stop", "dbus.service", "dbus.socket"])?;
-    let ended = deploy_meanwhile(
-        host,
-        &flake,
-        "starting on",
-        &["systemctl", "start", "dbus.socket", "dbus.service"],
-    )?;
+    host.run_ok(&STOP_BUS)?;
+    let ended = deploy_meanwhile(host, &flake, "starting on", &START_BUS)?;
     let errors = ended.lines().filter(|line| line.starts_with("error")).count();
     ensure!(
         ended.contains("exit 0") && errors == 0 || ended.contains("exit 8") && errors == 1,
@@ -176,6 +151,11 @@ fn without_bus(host: &Host) -> anyhow::Result<()> {
     forget(host)
 }
 
+fn check_succeeded(output: &str) -> anyhow::Result<()> {
+    ensure!(output.contains("exit 0") && !output.contains("error"), "the deploy ended with:\n{output}");
+    Ok(())
+}
+
 fn forget(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "delete", "sleeper-2"])?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-3"]).map(drop)
@@ -184,10 +164,7 @@ fn forget(host: &Host) -> anyhow::Result<()> {
 /// Deploys, runs `repair` once the output contains `far`, and returns the whole output.
 fn deploy_meanwhile(host: &Host, flake: &str, far: &str, repair: &[&str]) -> anyhow::Result<String> {
     begin_deploy(host, flake)?;
-    let under_way = wait::until(&format!("the deployment to print {far:?}"), LIMIT, || {
-        let printed = deploy_log(host)?;
-        Ok(if printed.contains(far) { Seen::Done(()) } else { Seen::Instead(printed) })
-    });
+    let under_way = wait::for_text(far, LIMIT, || deploy_log(host));
     host.run_ok(repair)?;
     under_way?;
     await_end(host)
@@ -217,7 +194,7 @@ fn await_end(host: &Host) -> anyhow::Result<String> {
 /// When the log cannot be written, the daemon rejects the first change that it cannot make durable. Acknowledged
 /// changes survive. It takes hundreds of calls to use up the log's preallocated space.
 fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
-    deploys(host, 2)?;
+    fixture::deploy(host, Fixture::Sleepers(2))?;
     // The truncation frees the log's reserve beyond its end, which would outlast all the calls.
     host.shell(&format!("truncate --size=+0 {DATA}/log; head -c 100M /dev/zero > {DATA}/filler || true"))?;
     let calls = "echo running > /root/acknowledged; \
@@ -226,19 +203,14 @@ fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
              case $verb in stop) echo stopped ;; start) echo running ;; esac > /root/acknowledged; \
            else echo \"$verb $?\" | cat - /root/refusal; exit; fi; \
          done; done; echo nothing was refused";
-    let printed =
-        host.run_within(Duration::from_mins(20), &["bash", "-euo", "pipefail", "-c", calls], b"")?.ok()?;
+    let printed = host.shell_within(Duration::from_mins(20), calls)?.ok()?;
     let refusal = printed.split_once('\n').map_or(("", ""), |(first, rest)| (first, rest));
     let (verb, code) = refusal.0.split_once(' ').unwrap_or_default();
     ensure!(matches!(code, "3" | "6"), "expected exit code 3 or 6 with a full disk: {printed}");
     let errors = refusal.1.lines().filter(|line| line.starts_with("error")).count();
     ensure!(errors == 1 && refusal.1.contains("hint: "), "expected one error with a hint: {printed}");
-    let journal = wait::until("the daemon to log the cause", LIMIT, || {
-        let journal =
-            host.run_ok(&["journalctl", "--no-pager", "--output=cat", "--lines=60", "--unit=blixardd"])?;
-        let reported = journal.contains("No space left on device");
-        Ok(if reported { Seen::Done(journal) } else { Seen::Instead(journal) })
-    })?;
+    let recent = ["journalctl", "--no-pager", "--output=cat", "--lines=60", "--unit=blixardd"];
+    let journal = wait::for_text("No space left on device", LIMIT, || host.run_ok(&recent))?;
 
     let acknowledged = host.run_ok(&["cat", "/root/acknowledged"])?.trim().to_owned();
     let requested = if verb == "stop" { "stopped" } else { "running" };
@@ -246,9 +218,8 @@ fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
         "rm {DATA}/filler; systemctl reset-failed blixardd.service; systemctl restart blixardd.service"
     ))
     .with_context(|| format!("the daemon failed to restart:\n{journal}"))?;
-    let json = host.run_ok(&["blixard", "vm", "show", "sleeper-2", "-o", "json"])?;
-    let vm: serde_json::Value = serde_json::from_str(&json)?;
-    let desired = vm.get("desired").and_then(serde_json::Value::as_str).unwrap_or_default();
+    let shown = Guest { host, name: "sleeper-2" }.shown()?;
+    let desired = text(&shown, "desired");
     // The rejected change may or may not have been written. The acknowledged one must have been.
     ensure!(
         desired == acknowledged || desired == requested,

@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use super::Context;
 use super::cluster::{Kind, init, join_with};
 use super::guest::{Guest, GuestRun, await_new_run};
+use crate::expect_texts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -91,9 +92,7 @@ fn sees_its_directories(guest: Guest<'_>, boots: usize) -> anyhow::Result<()> {
         "blixard-share makes no setid files",
         &book,
     ];
-    for printed in expected {
-        ensure!(console.contains(printed), "the console lacks `{printed}`: {console}");
-    }
+    expect_texts(&console, &expected)?;
     let written = guest.host.run_ok(&["cat", "/srv/work/book"])?;
     ensure!(written.lines().count() == boots, "the host sees {written:?}");
     for boot in guest.boots()? {

@@ -21,8 +21,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     // The remaining exposure is justified in the NixOS module.
     host.run_ok(&["systemd-analyze", "security", "--no-pager", EXPOSURE, "blixardd.service"])?;
 
-    let flake = fixture::prepare(host, Fixture::Guests)?;
-    host.run_ok(&["blixard", "deploy", &flake])?;
+    let flake = fixture::deploy(host, Fixture::Guests)?;
     let [hello, world] = ["hello", "world"].map(|name| Guest { host, name });
     for guest in [hello, world] {
         guest.await_boot_after(0)?;

@@ -24,8 +24,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [node, client] = context.hosts()?;
     node.install_blixard_with(&binaries, OPEN)?;
-    let flake = fixture::prepare(&node, Fixture::Sleepers(1))?;
-    node.run_ok(&["blixard", "deploy", &flake])?;
+    fixture::deploy(&node, Fixture::Sleepers(1))?;
     let key = node.run_ok(&["cat", "/var/lib/blixard/cache-key.pub"])?.trim().to_owned();
     let root = "readlink $(find /nix/var/nix/gcroots/blixard/vms -type l | head -n 1)";
     let path = node.shell(root)?.trim().to_owned();

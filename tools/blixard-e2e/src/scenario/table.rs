@@ -7,7 +7,7 @@ use super::Area::{
 use super::{
     Needs, Scenario, adapters, app_health, automation, bad_input, closures, cluster, cluster_health,
     cluster_network, daemon_restart_adopts, dashboard, data, eval_cache, every_rpc, failover,
-    flake_app_deploys, flakes, garbage, gc, generic_client, guest_access, guest_console, guest_health,
+    flake_app_deploys, garbage, gc, generic_client, guest_access, guest_console, guest_health,
     guest_identity, guest_monitoring, guest_shutdown, hostile_evaluation, ingress, installation,
     large_deployment, local_flake_upload, manual_rollback, migration, network_repair, nix_builds,
     nix_evaluates, nix_package, nixos_tests, observability, orphan_cleanup, own_app, parallel_evaluation,
@@ -60,9 +60,9 @@ const DEPLOY: &[Scenario] = &[
         "an edit evaluates only the VMs that it affects, and a wrong reuse is reported and ends"),
     Deploy.ci("fast_rollback", failover::fast_rollback::run,
         "a crashing generation is rolled back after one restart burst or at its health deadline, and `deploy` waits for that and fails"),
-    Deploy.ci("named_flake", flakes::named_flake,
+    Deploy.ci("named_flake", scripted::named_flake,
         "clones of a flake with `blixard.name` deploy and prune the same VMs, and an older commit is refused"),
-    Deploy.ci("real_flakes", flakes::run,
+    Deploy.ci("real_flakes", scripted::real_flakes,
         "a flake evaluates to the same derivation as with Nix, or fails with the cause and a hint"),
     Deploy.ci("second_deploy_is_free", second_deploy_is_free::run,
         "an unchanged deployment evaluates and builds nothing, also after a restart and garbage collection"),
@@ -272,7 +272,8 @@ const NETWORK: &[Scenario] = &[
         "a guest answers on two LANs and by its domain, also after a failover, and is isolated over IPv6"),
     Network.long("real_kernel", real_hosts::real_kernel::run,
         "the kernel's WireGuard carries the tunnel and updates a peer without loss; a VM's memory is limited, and overcommit kills only a VM"),
-    ingress::guarded_rollback::SCENARIO,
+    Network.long("guarded_rollback", ingress::guarded_rollback::run,
+        "no anonymous request reaches a guarded generation in a failed update, an abort, a rename or a leader's death"),
 ];
 
 #[rustfmt::skip]

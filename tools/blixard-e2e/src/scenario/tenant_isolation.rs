@@ -6,7 +6,7 @@
 use anyhow::Context as _;
 
 use super::Context;
-use super::cluster::{Kind, init, join};
+use super::cluster::{Kind, await_ready_count, init, join};
 use crate::host::Host;
 use crate::runners::{self, Runner};
 
@@ -52,7 +52,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let api = format!("[host]\ncpu_overcommit = 16\n[api]\nlisten = \"{}:7443\"\n", server.address());
     init(server, &binaries, Kind::AllRoles, &api)?;
     join(host, &binaries, server, Kind::Host)?;
-    server.await_success("[ $(blixard node list | grep -cw ready) = 2 ]")?;
+    await_ready_count(server, 2)?;
     for node in [server, host] {
         node.write("/srv/tenant_isolation.sh", SCRIPT, 0o755)?;
         for (name, vms) in FLAKES {

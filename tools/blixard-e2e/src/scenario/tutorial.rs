@@ -2,8 +2,6 @@
 //!
 //! `checks/harness/tutorial.nix` extracts the page's files, and adapts the flake to a host without a network or KVM.
 
-#![allow(clippy::print_stdout, reason = "the transcript goes to the scenario's log")]
-
 mod page;
 
 use std::time::Duration;
@@ -26,8 +24,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let steps = page::steps(&text)?;
 
     let systems = context.build_nixos(&["tutorial"])?;
-    let host = context.nixos_cluster(&systems, &["tutorial.alpha"])?.host(0)?;
-    systems.load_build_inputs(host)?;
+    let host = context.nixos_host(&systems, "tutorial.alpha")?;
     host.shell(&format!("echo /root > {DIRECTORY_FILE}"))?;
     host.await_success("blixard node list | grep -w ready")?;
 
@@ -55,5 +52,5 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Runs a script in the reader's working directory, and returns its standard output and error as a terminal shows them.
 fn in_session(host: &Host, script: &str) -> anyhow::Result<String> {
     let script = format!("exec 2>&1; cd \"$(<{DIRECTORY_FILE})\"\n{script}\npwd > {DIRECTORY_FILE}");
-    host.run_within(COMMAND_LIMIT, &["bash", "-euo", "pipefail", "-c", &script], &[])?.ok()
+    host.shell_within(COMMAND_LIMIT, &script)?.ok()
 }

@@ -52,7 +52,7 @@ fn stop_is_graceful(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<Guest
     guest.host.run_ok(&["blixard", "vm", "stop", guest.name])?;
     guest.await_status("stopped")?;
     guest.await_no_unit()?;
-    ensure!(guest.shutdowns()? == 1, "the guest was not shut down gracefully: {}", guest.console()?);
+    guest.check_shutdowns(1)?;
     // Simulates a delayed start job, for example one queued by a daemon that has since died.
     let late = guest.host.run(&argv)?;
     ensure!(late.stderr.contains("has ended"), "{}", late.unexpected("did not reject the ended epoch"));
@@ -69,12 +69,8 @@ fn unresponsive_guest_is_killed(guest: Guest<'_>) -> anyhow::Result<()> {
     ensure!(took >= Duration::from_secs(8), "the guest was killed after {took:?}, before its 8 s timeout");
     guest.await_status("stopped")?;
     guest.await_no_unit()?;
-    ensure!(
-        guest.console_count("blixard-guest stubborn goes on")? == 1,
-        "the guest got no shutdown request: {}",
-        guest.console()?
-    );
-    ensure!(guest.shutdowns()? == 0, "the guest shut down: {}", guest.console()?);
+    guest.check_printed("blixard-guest stubborn goes on", 1)?;
+    guest.check_shutdowns(0)?;
     let journal = guest.host.journal("blixardd")?;
     ensure!(journal.contains("will be killed"), "the daemon did not log the kill: {journal}");
     Ok(())
@@ -84,7 +80,7 @@ fn restart_starts_new_epoch(guest: Guest<'_>, before: &GuestRun) -> anyhow::Resu
     guest.host.run_ok(&["blixard", "vm", "restart", guest.name])?;
     let after = await_new_run(guest, before, 2)?;
     ensure!(after.epoch == before.epoch + 1, "{after:?} after {before:?}");
-    ensure!(guest.shutdowns()? == 2, "the guest was not shut down gracefully: {}", guest.console()?);
+    guest.check_shutdowns(2)?;
     Ok(after)
 }
 
@@ -106,7 +102,7 @@ fn new_generation_replaces_old_gracefully(
     guest.host.run_ok(&["blixard", "deploy", &format!("{flake}#{}", guest.name)])?;
     let after = await_new_run(guest, before, 4)?;
     ensure!(after.generation == 2 && after.epoch == before.epoch, "{after:?} after {before:?}");
-    ensure!(guest.shutdowns()? == 3, "the old generation was not shut down gracefully: {}", guest.console()?);
+    guest.check_shutdowns(3)?;
 
     let roots = guest.host.run_ok(&["ls", "/nix/var/nix/gcroots/blixard/vms/default/steady"])?;
     ensure!(roots.split_whitespace().eq(["1", "2"]), "a kept generation has no root: {roots}");
@@ -137,8 +133,7 @@ fn crash_loop_fails_and_can_be_retried(flake: &str, guest: Guest<'_>) -> anyhow:
         "{failed}"
     );
     let tries = guest.console_count("blixard-crasher")?;
-    let printed = guest.host.run(&["blixard", "vm", "start", "crasher"])?.refused()?;
-    ensure!(printed.contains("failed"), "unexpected error: {printed}");
+    guest.host.run(&["blixard", "vm", "start", "crasher"])?.refused_with("failed")?;
     ensure!(guest.console_count("blixard-crasher")? > tries, "`vm start` did not retry");
     let again = guest.shown()?;
     ensure!(field(&again, "epoch").as_u64() > field(&failed, "epoch").as_u64(), "{again} after {failed}");

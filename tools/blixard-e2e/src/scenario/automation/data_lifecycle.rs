@@ -4,7 +4,7 @@ use anyhow::ensure;
 use serde_json::json;
 
 use super::expect;
-use crate::forge::{Forge, set_secret};
+use crate::forge::Forge;
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::ledger::{self, Ledger};
@@ -21,7 +21,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     admin.shell(&format!("blixard cluster init; blixard node cordon {}", admin.name()))?;
     join(host, &binaries, admin, Kind::Host)?;
     let (forge, (repository, key)) = (Forge::start(git)?, servers::sftp(store)?);
-    set_secret(admin, "key", &forge.key("deploy_key")?)?;
+    admin.set_secret("admin/key", &forge.key("deploy_key")?)?;
     admin.shell(&format!(
         "echo password | blixard secret set restic; printf %s '{key}' | blixard secret set ssh"
     ))?;

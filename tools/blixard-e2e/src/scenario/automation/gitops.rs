@@ -3,12 +3,12 @@
 use anyhow::{Context as _, ensure};
 
 use super::{check_hidden, expect};
-use crate::forge::{self, Forge, set_secret};
+use crate::forge::{self, Forge};
 use crate::host::Host;
 use crate::ingress::apply;
 use crate::runners::Runner;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, init, join};
+use crate::scenario::cluster::{Kind, form};
 use crate::scenario::guest::Guest;
 
 const SYNC: &str = "blixard gitops sync infra --timeout 90s";
@@ -52,14 +52,10 @@ impl Rig<'_> {
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [admin, second, third, forge] = &context.hosts()?;
-    init(admin, &binaries, Kind::Runs, "")?;
-    for builder in [second, third] {
-        join(builder, &binaries, admin, Kind::Builds)?;
-    }
-    await_voters(admin, 3)?;
+    form(&binaries, &[(admin, Kind::Runs), (second, Kind::Builds), (third, Kind::Builds)], "")?;
     let rig = Rig { admin, builders: [second, third], forge: Forge::start(forge)? };
     let (forge, key) = (rig.forge, rig.forge.key("deploy_key")?);
-    set_secret(admin, "key", &key)?;
+    admin.set_secret("admin/key", &key)?;
     forge.add_hook(admin, "ops")?;
     let first = forge.push("infra", &[GOOD], "add web")?;
     rig.declare(&forge.access("infra")?, "")?;
@@ -157,9 +153,9 @@ fn wrong_access_has_a_cause(rig: &Rig<'_>, key: &str) -> anyhow::Result<()> {
     let Rig { admin, forge, .. } = *rig;
     let access = forge.access("infra")?;
     expect(admin, "echo junk | blixard secret set admin/key", 6, "is not a whole private SSH key")?;
-    set_secret(admin, "key", &forge.key("stranger")?)?;
+    admin.set_secret("admin/key", &forge.key("stranger")?)?;
     expect(admin, SYNC, 7, "rejected the SSH key")?;
-    set_secret(admin, "key", key)?;
+    admin.set_secret("admin/key", key)?;
     rig.declare(&access.replace(&forge.key("host_key.pub")?, &forge.key("stranger.pub")?), "")?;
     expect(admin, SYNC, 7, "is not in `knownHosts`")?;
     rig.declare(&access, "")?;
@@ -180,7 +176,7 @@ fn https_needs_trust_and_a_token(rig: &Rig<'_>) -> anyhow::Result<()> {
         "",
     )?;
     // Until the declaration, the secret had to be an SSH key.
-    set_secret(admin, "key", "reader:token-of-the-past")?;
+    admin.set_secret("admin/key", "reader:token-of-the-past")?;
     expect(admin, SYNC, 7, "cannot verify")?;
     for builder in builders {
         builder.write(
@@ -191,7 +187,7 @@ fn https_needs_trust_and_a_token(rig: &Rig<'_>) -> anyhow::Result<()> {
         builder.shell("update-ca-certificates")?;
     }
     expect(admin, SYNC, 7, "rejected the credential")?;
-    set_secret(admin, "key", forge::LOGIN)?;
+    admin.set_secret("admin/key", forge::LOGIN)?;
     // Without `blixard.name`, a new URL is another flake.
     expect(admin, SYNC, 7, "blixard gitops sync infra --take-over")?;
     expect(admin, "blixard gitops sync --take-over", 0, "is deployed").map(drop)

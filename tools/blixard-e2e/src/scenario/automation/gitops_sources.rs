@@ -1,7 +1,7 @@
 //! One node follows a repository that has more than plain files.
 
 use super::expect;
-use crate::forge::{Forge, set_secret};
+use crate::forge::Forge;
 use crate::ingress::apply;
 use crate::runners::Runner;
 use crate::scenario::Context;
@@ -19,7 +19,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let [host, other] = &context.hosts()?;
     host.install_blixard(&binaries)?;
     let forge = Forge::start(other)?;
-    set_secret(host, "key", &forge.key("deploy_key")?)?;
+    host.set_secret("admin/key", &forge.key("deploy_key")?)?;
     let declare = |name, keys: &str| {
         apply(
             host,

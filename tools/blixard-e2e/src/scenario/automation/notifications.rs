@@ -19,18 +19,10 @@ const POLICY: &str = r#"notifications = {
 backupRepositories.default.main = { url = "/srv/missing/repository"; secret = "restic"; };"#;
 
 /// A VM's state directory is its working directory.
-const JOB: Runner<'_> = Runner {
-    name: "job",
-    build: "",
-    script: "echo a-secret-of-the-guest; test -e /usr/local/job-succeeds",
-    spec: r#"kind = "task"; health = { }; restart.burst = 1; schedule = { cron = "0 0 29 2 *"; };"#,
-};
-const SICK: Runner<'_> = Runner {
-    name: "sick",
-    build: "",
-    script: "until test -e /usr/local/sick; do sleep 1; done; exit 4",
-    spec: "health.activeForMs = 3000;",
-};
+const JOB: Runner<'_> = Runner::new("job", "echo a-secret-of-the-guest; test -e /usr/local/job-succeeds")
+    .with_spec(r#"kind = "task"; health = { }; restart.burst = 1; schedule = { cron = "0 0 29 2 *"; };"#);
+const SICK: Runner<'_> = Runner::new("sick", "until test -e /usr/local/sick; do sleep 1; done; exit 4")
+    .with_spec("health.activeForMs = 3000;");
 const DATA: Runner<'_> = Runner::sleeper("data").with_spec(
     r#"volumes = [ { name = "data"; image = "data.img"; sizeMib = 8; } ]; backup = { to = "main"; };"#,
 );

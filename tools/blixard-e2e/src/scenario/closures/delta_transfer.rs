@@ -52,10 +52,6 @@ pub(super) fn into_lab(hosts: Vec<Host>, binaries: &Binaries) -> anyhow::Result<
     Ok(Lab { hosts, root, reference })
 }
 
-fn received(host: &Host) -> anyhow::Result<u64> {
-    Ok(host.run_ok(&["cat", RECEIVED])?.trim().parse()?)
-}
-
 pub(super) fn script_with_image(name: &str, prefix: u32) -> String {
     let build = format!(
         "export PATH=/usr/bin; head -c {} /dev/urandom | cat - /usr/share/noise > $out",
@@ -69,11 +65,11 @@ pub(super) fn script_with_image(name: &str, prefix: u32) -> String {
 
 /// Deploys a VM whose image has `prefix` new blocks in front. Returns the percentage of the image that was received.
 pub(super) fn deploy(builder: &Host, host: &Host, name: &str, prefix: u32) -> anyhow::Result<u64> {
-    let (script, before) = (script_with_image(name, prefix), received(host)?);
+    let (script, before) = (script_with_image(name, prefix), host.link_counter("rx_bytes")?);
     runners::deploy(builder, &[Runner { script: &script, ..Runner::sleeper(name) }])?;
     let sum = format!("sha256sum /nix/store/*-{name}-{prefix}.img");
     ensure!(host.shell(&sum)? == builder.shell(&sum)?, "the host has another image than the builder");
-    Ok((received(host)? - before) * 100 / IMAGE_BYTES)
+    Ok((host.link_counter("rx_bytes")? - before) * 100 / IMAGE_BYTES)
 }
 
 fn deployments(builder: &Host, host: &Host) -> anyhow::Result<()> {
@@ -120,12 +116,12 @@ fn resumes_and_compresses(lab: &Lab) -> anyhow::Result<()> {
     let (source, target) = (lab.source(0)?, lab.target()?);
     let (first, second) =
         (Lab::serve(source, 7003, "--rate 1500000")?, Lab::serve(source, 7004, "--rate 1500000")?);
-    let before = received(target)?;
+    let before = target.link_counter("rx_bytes")?;
     lab.start_fetch(&[&first, &second], "--memory-mib 6")?;
     target.await_success(&format!("[ $(<{RECEIVED}) -gt {} ]", before + IMAGE_BYTES / 4))?;
     super::signal(source, "lab-7003", "KILL")?;
     let printed = lab.fetched()?;
-    let percent = (received(target)? - before) * 100 / IMAGE_BYTES;
+    let percent = (target.link_counter("rx_bytes")? - before) * 100 / IMAGE_BYTES;
     let has_resumed =
         printed.contains("the stream of blocks failed") && printed.contains("fetched a file in blocks");
     ensure!(has_resumed && percent < 90, "{percent} % was sent:\n{printed}");

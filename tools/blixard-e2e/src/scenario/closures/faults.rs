@@ -3,6 +3,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::{ClosureSize, Lab, ROOT};
+use crate::expect_text;
 use crate::scenario::Context;
 
 const PATHS: u32 = 60;
@@ -21,9 +22,8 @@ pub(crate) fn daemon_killed_mid_import(context: &mut Context) -> anyhow::Result<
     ensure!(valid.trim() == "0", "a partial closure is registered");
     target.run_ok(&["nix-store", "--verify", "--check-contents"])?;
 
-    let again = lab.fetch(&[&peer], "--progress")?;
-    ensure!(again.status.success(), "{}", again.unexpected("did not resume"));
-    let first = again.stdout.lines().next().unwrap_or_default();
+    let again = lab.fetch(&[&peer], "--progress")?.ok().context("the fetch did not resume")?;
+    let first = again.lines().next().unwrap_or_default();
     let missing: u32 = first
         .split_whitespace()
         .nth(2)
@@ -45,8 +45,7 @@ pub(crate) fn gc_during_fetch(context: &mut Context) -> anyhow::Result<()> {
         target.run_ok(&["nix-store", "--gc"])?;
         collections += 1;
     }
-    let printed = lab.fetched()?;
-    ensure!(printed.contains("\nfetched"), "{printed}");
+    expect_text(&lab.fetched()?, "\nfetched")?;
     ensure!(collections > 1, "the fetch ended before a garbage collection did");
     target.run_ok(&["nix-store", "--gc"])?;
     lab.check_complete()?;
@@ -106,7 +105,6 @@ pub(crate) fn store_full(context: &mut Context) -> anyhow::Result<()> {
     lab.check_absent()?;
 
     target.shell("rm /nix/store/.filler")?;
-    let fetched = lab.fetch(&[&peer], "")?;
-    ensure!(fetched.status.success(), "{}", fetched.unexpected("did not resume after space was freed"));
+    lab.fetch(&[&peer], "")?.ok().context("the fetch did not resume after space was freed")?;
     lab.check_complete()
 }

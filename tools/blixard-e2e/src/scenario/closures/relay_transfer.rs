@@ -16,12 +16,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (builder, others) = hosts.split_first().context("no hosts")?;
     await_spreading(&hosts)?;
     await_addresses(others)?;
-    let (script, before) = (script_with_image("web", 1), sent(builder)?);
-    runners::deploy(
-        builder,
-        &[Runner { script: &script, ..Runner::sleeper("web").with_spec("replicas = 3;") }],
-    )?;
-    let percent = (sent(builder)? - before) * 100 / IMAGE_BYTES;
+    let script = script_with_image("web", 1);
+    let before = builder.link_counter("tx_bytes")?;
+    runners::deploy(builder, &[Runner::new("web", &script).with_spec("replicas = 3;")])?;
+    let percent = (builder.link_counter("tx_bytes")? - before) * 100 / IMAGE_BYTES;
     ensure!(percent < 150, "the builder sent {percent} % of the image");
     for host in others {
         host.shell("nix-store --verify-path /nix/store/*-web-1.img")?;
@@ -37,10 +35,6 @@ fn await_addresses(hosts: &[Host]) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-fn sent(host: &Host) -> anyhow::Result<u64> {
-    Ok(host.run_ok(&["cat", "/sys/class/net/host0/statistics/tx_bytes"])?.trim().parse()?)
 }
 
 fn bypasses_a_slow_relay(lab: &Lab) -> anyhow::Result<()> {

@@ -17,8 +17,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     // A read-only store, as on NixOS. The importer has its own mount namespace.
     host.shell("mount --bind /nix/store /nix/store; mount -o remount,bind,ro /nix/store")?;
 
-    let flake = fixture::prepare(builder, Fixture::Guests)?;
-    builder.run_ok(&["blixard", "deploy", &flake])?;
+    fixture::deploy(builder, Fixture::Guests)?;
     for vm in ["hello", "world"] {
         let shown = builder.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
         ensure!(shown.contains("\"status\": \"healthy\""), "{vm} is not healthy: {shown}");
@@ -26,11 +25,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     has_fetched(host)?;
     let written = host.run(&["touch", "/nix/store/written"])?;
-    ensure!(
-        !written.status.success(),
-        "the store is writable outside the importer: {}",
-        written.unexpected("succeeded")
-    );
+    ensure!(!written.status.success(), "the store is writable outside the importer");
     let after = host.shell(DERIVATIONS)?;
     ensure!(after == before, "the host has new derivations: {before} before, {after} after");
     ensure!(evaluations(host)? == "0", "the host ran an evaluation");
@@ -42,8 +37,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
 /// A guest's downtime covers a stop and a start, but not the transfer.
 fn next_generation_is_prefetched(builder: &Host, host: &Host) -> anyhow::Result<()> {
-    let flake = fixture::prepare(builder, Fixture::Sleepers(1))?;
-    builder.run_ok(&["blixard", "deploy", &flake])?;
+    let flake = fixture::deploy(builder, Fixture::Sleepers(1))?;
     builder.write(&format!("{flake}/changed.nix"), "[ 1 ]\n", 0o644)?;
     let printed = builder.run(&["blixard", "deploy", &flake])?;
     ensure!(printed.status.success(), printed.unexpected("failed"));
@@ -70,11 +64,8 @@ fn evaluations(host: &Host) -> anyhow::Result<String> {
 
 /// Checks that both runners were fetched, are valid and have a GC root.
 fn has_fetched(host: &Host) -> anyhow::Result<()> {
-    let journal = host.journal("blixardd")?;
     for vm in ["hello", "world"] {
-        let fetched =
-            |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
-        ensure!(journal.lines().any(fetched), "nothing was fetched for {vm}: {journal}");
+        host.check_fetched(vm)?;
         let root = format!("readlink /nix/var/nix/gcroots/blixard/vms/default/{vm}/1");
         let path = host.shell(&root)?;
         host.run_ok(&["nix-store", "--check-validity", path.trim()])?;

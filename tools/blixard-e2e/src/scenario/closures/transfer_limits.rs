@@ -39,9 +39,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 fn stalled(cluster: &TestCluster, builder: &Host, host: &Host) -> anyhow::Result<()> {
     let flake = write_flake(host, 3)?;
     host.shell(&format!("head -c {BYTES} /dev/urandom > {flake}/filler; git -C {flake} add filler || true"))?;
-    let received = |by: &Host| -> anyhow::Result<u64> {
-        Ok(by.run_ok(&["cat", "/sys/class/net/host0/statistics/rx_bytes"])?.trim().parse()?)
-    };
+    let received = |receiver: &Host| receiver.link_counter("rx_bytes");
     let receivers = [(builder, received(builder)?), (host, received(host)?)];
     let cut = format!("ip link set {0} down; sleep 3; ip link set {0} up", host.wire());
     std::thread::scope(|scope| {

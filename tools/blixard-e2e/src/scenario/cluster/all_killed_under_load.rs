@@ -48,8 +48,11 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         }
     }
     let compared = compare_logs(&hosts)?;
-    let longest = times.iter().max().copied().unwrap_or_default();
-    print_figures(times.iter().sum(), longest, (written, compared));
+    let longest = times.iter().max().copied().unwrap_or_default().as_secs_f64();
+    let all = times.iter().sum::<Duration>().as_secs_f64();
+    println!(
+        "    {written} writes, {compared} entries equal; {ROUNDS} rounds in {all:.0} s, the longest {longest:.1} s"
+    );
     Ok(())
 }
 
@@ -57,14 +60,6 @@ fn compare_logs(hosts: &[Host]) -> anyhow::Result<usize> {
     let compared = writers::compare_logs(hosts)?;
     ensure!(compared >= 2 * KEPT, "only {compared} entries were compared");
     Ok(compared)
-}
-
-#[expect(clippy::print_stdout, reason = "prints the scenario's measurements")]
-fn print_figures(all: Duration, longest: Duration, (written, compared): (usize, usize)) {
-    let (all, longest) = (all.as_secs_f64(), longest.as_secs_f64());
-    println!(
-        "    {written} writes, {compared} entries equal; {ROUNDS} rounds in {all:.0} s, the longest {longest:.1} s"
-    );
 }
 
 /// Leaves the writers paused.

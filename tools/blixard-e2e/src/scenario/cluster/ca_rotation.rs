@@ -1,12 +1,12 @@
 //! Rotating the certificate authority (CA) locks out a removed server, and disturbs no VM.
 
 use anyhow::{Context as _, ensure};
-use blixard_model::lease_watchdog::WATCHDOG_STATUS;
 
 use super::{Kind, LIMIT, await_voters, cluster_status, join, leadership_after, start_cluster, text, token};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
+use crate::scenario::failover::lease_of;
 use crate::scenario::guest::Guest;
 use crate::wait::{self, Seen};
 
@@ -24,20 +24,17 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let [first, second, removed, host] =
         &start_cluster(context, [Kind::Builds, Kind::Witness, Kind::Witness, Kind::Host])?;
 
-    first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Sleepers(1))?])?;
+    fixture::deploy(first, Fixture::Sleepers(1))?;
     let before = vm_and_lease(host)?;
     let old_authority = authority(first)?;
 
-    let refused = host.run(&["blixard", "cluster", "rotate-ca"])?.refused()?;
-    ensure!(refused.contains("only root on a server"), "{refused}");
+    host.run(&["blixard", "cluster", "rotate-ca"])?.refused_with("only root on a server")?;
     removed.run_ok(&["systemctl", "stop", "blixardd"])?;
     // The stopped server may have been the leader.
     await_voters(first, 2)?;
     let waits = format!("has not finished: step 1 of 3: waiting for {} to trust", removed.name());
-    wait::until("the rotation to wait only for the stopped server", LIMIT, || {
-        let error = second.run(&["blixard", "cluster", "rotate-ca", "--timeout", "2s"])?.refused()?;
-        Ok(if error.contains(&waits) { Seen::Done(()) } else { Seen::Instead(error) })
-    })?;
+    let rotate = ["blixard", "cluster", "rotate-ca", "--timeout", "2s"];
+    wait::for_text(&waits, LIMIT, || second.run(&rotate)?.refused())?;
     removed.run_ok(&["systemctl", "start", "--no-block", "blixardd"])?;
     await_voters(first, 3)?;
     await_new_authority(first, &old_authority)?;
@@ -110,11 +107,10 @@ fn await_new_authority(server: &Host, old: &str) -> anyhow::Result<()> {
 fn vm_and_lease(host: &Host) -> anyhow::Result<(u32, String)> {
     let vm = Guest { host, name: "sleeper-1" };
     vm.await_status("healthy")?;
-    let lease = host.run_ok(&["cat", WATCHDOG_STATUS])?;
-    let pid =
-        host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", "blixard-vm-*-run.service"])?;
-    let pid = pid.trim().parse().ok().filter(|&pid| pid != 0).context("the VM has no process")?;
-    Ok((pid, lease.split(' ').next().unwrap_or_default().to_owned()))
+    let lease = lease_of(host)?;
+    let pid = host.main_pid("blixard-vm-*-run.service")?;
+    let pid = pid.parse().ok().filter(|&pid| pid != 0).context("the VM has no process")?;
+    Ok((pid, lease))
 }
 
 fn daemon_pids(nodes: &[&Host]) -> anyhow::Result<Vec<String>> {

@@ -3,6 +3,7 @@
 use anyhow::ensure;
 
 use super::{Kind, await_equal_states, bootstrap_config, token};
+use crate::expect_text;
 use crate::scenario::Context;
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -16,8 +17,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let revoked = token(first, &[])?;
     first.run_ok(&["blixard", "cluster", "token", "revoke", &revoked])?;
-    let error = second.run(&["blixard", "cluster", "join", &revoked])?.refused()?;
-    ensure!(error.contains("the cluster rejected this node"), "{error}");
+    second.run(&["blixard", "cluster", "join", &revoked])?.refused_with("the cluster rejected this node")?;
     second.run_ok(&["blixard", "vm", "list"])?;
 
     let valid = token(first, &[])?;
@@ -25,11 +25,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     await_equal_states(&hosts)?;
     second.run_ok(&["test", "!", "-e", "/var/lib/blixard/join.json"])?;
     ensure!(!second.journal("blixardd")?.contains(&valid), "the token is in the journal");
-    let tokens = first.run_ok(&["blixard", "cluster", "token", "list"])?;
-    ensure!(tokens.contains(second.name()), "the used token does not name its node: {tokens}");
+    expect_text(&first.run_ok(&["blixard", "cluster", "token", "list"])?, second.name())?;
 
-    let error = second.run(&["blixard", "cluster", "join", &valid])?.refused()?;
-    ensure!(error.contains("already joined"), "{error}");
+    second.run(&["blixard", "cluster", "join", &valid])?.refused_with("already joined")?;
     second.run_ok(&["systemctl", "restart", "blixardd"])?;
     await_equal_states(&hosts).map(drop)
 }

@@ -4,9 +4,9 @@
 use anyhow::ensure;
 
 use super::{
-    API_LISTENER, Kind, LIMIT, await_equal_states, await_voters, bootstrap_config, leadership_after,
-    three_with_api,
+    API_LISTENER, Kind, LIMIT, await_equal_states, await_voters, bootstrap_config, form, leadership_after,
 };
+use crate::expect_text;
 use crate::host::{Binaries, Host};
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
@@ -28,7 +28,8 @@ const FINISHED: &str = "re-encrypted the remaining secrets";
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [first, second, third, fresh] = &context.hosts()?;
-    three_with_api(&binaries, [first, second, third])?;
+    let nodes = [(first, Kind::AllRoles), (second, Kind::Witness), (third, Kind::Witness)];
+    form(&binaries, &nodes, API_LISTENER)?;
     first.shell(SET_PASSWORD)?;
     let fill = format!(
         "for n in $(seq {LARGE_SECRETS}); do head -c 32K /dev/urandom | blixard secret set bulk/$n; done"
@@ -141,8 +142,7 @@ fn restore(
 ) -> anyhow::Result<()> {
     host.place_blixard(binaries, &(bootstrap_config(host, Kind::Witness) + API_LISTENER))?;
     host.shell("systemctl stop blixardd; rm -rf /var/lib/blixard")?;
-    let output = host.run_ok(&[&["blixardd", "recover", "--confirm", "--from"], from].concat())?;
-    ensure!(output.contains(&token.id), "{output}");
+    expect_text(&host.run_ok(&[&["blixardd", "recover", "--confirm", "--from"], from].concat())?, &token.id)?;
     host.run_ok(&["systemctl", "start", "blixardd"])?;
     await_voters(host, 1)?;
     check_secrets(host, host_key)
@@ -187,9 +187,7 @@ impl ApiToken {
     }
 
     fn await_refusal(&self, server: &Host, reason: &str) -> anyhow::Result<()> {
-        wait::until("the token to be refused", LIMIT, || {
-            let error = server.run(&["env", &self.variable, "blixard", "whoami"])?.stderr;
-            Ok(if error.contains(reason) { Seen::Done(()) } else { Seen::Instead(error) })
-        })
+        let whoami = ["env", &self.variable, "blixard", "whoami"];
+        wait::for_text(reason, LIMIT, || Ok(server.run(&whoami)?.stderr)).map(drop)
     }
 }

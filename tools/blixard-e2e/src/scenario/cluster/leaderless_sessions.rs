@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::three_with_api;
+use super::{API_LISTENER, Kind, start_cluster_with};
 use crate::runners::{self, Runner};
 use crate::scenario::Context;
-use crate::wait::{self, Seen};
+use crate::wait;
 
 /// About a minute, and a margin for a busy machine.
 const SESSION_LIMIT: Duration = Duration::from_secs(90);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let [server, second, third] = &context.hosts()?;
-    three_with_api(&binaries, [server, second, third])?;
+    let kinds = [Kind::AllRoles, Kind::Witness, Kind::Witness];
+    let [server, second, third] = &start_cluster_with(context, kinds, API_LISTENER)?;
     let spec = r#"agent.transport = "serial"; placement.onPartition = "keep";"#;
     runners::deploy(server, &[Runner::agent("web").with_spec(spec)])?;
     let token = server.run_ok(&["blixard", "token", "create", "admin", "--address", "127.0.0.1:7443"])?;
@@ -32,10 +31,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     for other in [second, third] {
         other.kill()?;
     }
-    let log = wait::until("the token's session to end", SESSION_LIMIT, || {
-        let log = server.run_ok(&["cat", "/root/token.log"])?;
-        Ok(if log.contains("exit ") { Seen::Done(log) } else { Seen::Instead(log) })
-    })?;
+    let log = wait::for_text("exit ", SESSION_LIMIT, || server.run_ok(&["cat", "/root/token.log"]))?;
     ensure!(log.contains("this server has no leader, so it cannot check the API token"), "{log}");
     // Only root's command is left in the guest.
     server.await_success("test $(pgrep -cxf '/bin/sleep 600') = 1")?;

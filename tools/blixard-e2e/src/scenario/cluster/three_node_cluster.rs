@@ -3,6 +3,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::{Kind, await_equal_states, await_voters, bootstrap_config, join};
+use crate::expect_text;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
@@ -13,11 +14,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = context.hosts::<3>()?;
     let [first, second, third] = &hosts;
     first.install_blixard(&binaries)?;
-    let refused = first.run(&["blixard", "cluster", "init"])?.refused()?;
-    ensure!(refused.contains("cluster.listen"), "the error does not name the setting: {refused}");
+    first.run(&["blixard", "cluster", "init"])?.refused_with("cluster.listen")?;
 
-    let guests = fixture::prepare(first, Fixture::Guests)?;
-    first.run_ok(&["blixard", "deploy", &guests])?;
+    fixture::deploy(first, Fixture::Guests)?;
     let [hello, world] = ["hello", "world"].map(|name| Guest { host: first, name });
     hello.await_boot_after(0)?;
     let before = hello.healthy()?;
@@ -45,8 +44,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     // Wait for the boot, or the guest would miss the shutdown request.
     world.await_boot_after(0)?;
     third.run_ok(&["blixard", "vm", "stop", "world"]).context("a write to a follower")?;
-    let shown = second.run_ok(&["blixard", "vm", "show", "world", "-o", "json"])?;
-    ensure!(shown.contains("\"stopped\""), "{shown}");
+    expect_text(&second.run_ok(&["blixard", "vm", "show", "world", "-o", "json"])?, "\"stopped\"")?;
     let same = fixture::prepare(third, Fixture::Guests)?;
     third.run_ok(&["blixard", "deploy", &same]).context("a deployment from a server that does not build")?;
     follower_reads_own_writes(third)?;

@@ -26,8 +26,7 @@ pub(super) enum WriteKind {
 
 /// Deploys sleeper VMs to write to, and returns their names.
 pub(super) fn deploy_sleepers(host: &Host, count: u32) -> anyhow::Result<Vec<String>> {
-    let flake = fixture::prepare(host, Fixture::Sleepers(count))?;
-    host.run_ok(&["blixard", "deploy", &flake])?;
+    fixture::deploy(host, Fixture::Sleepers(count))?;
     Ok(names(count))
 }
 

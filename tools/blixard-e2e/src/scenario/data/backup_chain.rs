@@ -85,10 +85,8 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell("blixard vm stop ledger")?;
     let check = |id: &str, dir: &str| {
         let (wanted, acked) = expected.get(id).with_context(|| format!("backup {id} is unknown"))?;
-        let [first, second] = ["first", "second"].map(|name| format!("{dir}/{name}.img"));
-        ensure!(sum(host, &first)? == *wanted, "backup {id} has other data");
-        ledger::check_instant([ledger::records(host, &first)?, ledger::records(host, &second)?], *acked)
-            .map(drop)
+        ensure!(sum(host, &format!("{dir}/first.img"))? == *wanted, "backup {id} has other data");
+        ledger::check_images(host, dir, *acked).map(drop)
     };
     let listed = host.shell("blixard backup list ledger -q")?;
     let ids: Vec<&str> = listed.lines().collect();

@@ -88,10 +88,7 @@ fn in_directory(ledger: Ledger<'_>) -> anyhow::Result<()> {
         cmp -i 1M first.img {}",
         ledger.image("first")
     ))?;
-    ledger::check_instant(
-        [ledger::records(host, "/root/first.img")?, ledger::records(host, "/root/second.img")?],
-        acked,
-    )?;
+    ledger::check_images(host, "/root", acked)?;
 
     future_backup_displaces_nothing(ledger, &third)?;
 
@@ -152,8 +149,7 @@ fn in_s3(ledger: Ledger<'_>, other: &Host, store: &Host) -> anyhow::Result<()> {
 
     host.shell(&format!("blixard backup restore ledger --as copy --node {} --confirm", other.name()))?;
     let copy = Ledger { host: other, name: "copy", ..ledger };
-    let count = |volume| ledger::records(other, &copy.image(volume));
-    let records = ledger::check_instant([count("first")?, count("second")?], acked)?;
+    let records = ledger::check_images(other, "/var/lib/blixard/vms/default/copy", acked)?;
     ensure!(sum(other, &copy.image("first"))? == filled, "the restored data differs");
 
     host.shell(&format!("blixard backup restore ledger --node {} --confirm", other.name()))?;

@@ -19,9 +19,8 @@ const SUM: &str = "find . -type f -exec md5sum {} + | cut -c -32 | sort | md5sum
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     Browser::install()?;
-    let (binaries, screenshots) = (context.binaries()?, context.workspace.target().join("e2e/dashboard"));
-    let host = context.test_cluster(1)?.host(0)?;
-    host.install_blixard(&binaries)?;
+    let screenshots = context.workspace.target().join("e2e/dashboard");
+    let host = &context.node()?;
     let first = json!({ "name": "first", "image": "first.img", "sizeMib": 64, "fsType": "ext4", "mountPoint": "/srv" });
     let second = json!({ "name": "second", "image": "second.img", "sizeMib": 16 });
     // The directory `/record` keeps the guest from writing its records.

@@ -3,12 +3,13 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::{KILL_DAEMON, await_tidy, deploy, disturb, expect_failure};
+use super::{KILL_DAEMON, KILL_MIRROR, STOP_MIRROR, await_tidy, deploy, disturb, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, init, join};
 use crate::scenario::guest::Guest;
+use crate::{expect_text, expect_texts};
 
 fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
     let binaries = context.binaries()?;
@@ -93,14 +94,14 @@ pub(crate) fn restarting(context: &mut Context) -> anyhow::Result<()> {
     expect_failure(client, "vm move ledger --cancel", 5, "is not moving")?;
 
     let pid = Guest { host: source, name: "ledger" }.main_pid()?;
-    let id = disturb_copy(to, "--restart", "systemctl kill --signal=STOP 'blixard-confined-mirror-*'")?;
+    let id = disturb_copy(to, "--restart", STOP_MIRROR)?;
     client.shell("blixard vm move ledger --cancel")?;
     check_aborted([from, to], id, "cancelled")?;
     check_aborted([from, to], disturb_copy(to, "--restart", KILL_DAEMON)?, "has failed")?;
     ensure!(Guest { host: source, name: "ledger" }.main_pid()? == pid, "the guest was restarted");
 
     let acked = from.next_acked()?;
-    let id = disturb_copy(to, "--restart", "systemctl kill --signal=STOP 'blixard-confined-mirror-*'")?;
+    let id = disturb_copy(to, "--restart", STOP_MIRROR)?;
     source.kill()?;
     expect_failure(client, &format!("operation wait {id}"), 8, "n2 is lost")?;
     await_gone(to)?;
@@ -110,10 +111,7 @@ pub(crate) fn restarting(context: &mut Context) -> anyhow::Result<()> {
 
     client.shell("blixard snapshot create ledger before")?;
     let printed = client.shell(&format!("blixard {} 2>&1", command(to, "--restart")))?;
-    ensure!(
-        printed.contains("moved from n2 to n3, with a restart") && printed.contains("snapshots stay on n2"),
-        "{printed}"
-    );
+    expect_texts(&printed, &["moved from n2 to n3, with a restart", "snapshots stay on n2"])?;
     to.check_found(last_acked_on(from)?)?;
     check_writes(to)?;
     await_gone(from)?;
@@ -175,10 +173,9 @@ pub(crate) fn live(context: &mut Context) -> anyhow::Result<()> {
         format!("(n=0; while echo echoed $((n += 1)); do sleep 0.1; done | nc {address} 7; echo closed) &");
     let caller = Ledger { client, host: client, name: "caller" };
     deploy_on(caller, json!({ "pause": "3600", "sizeMib": 16, "onStart": calls }))?;
-    let planned = client.shell("blixard vm move ledger --dry-run")?;
-    ensure!(planned.contains("would move from n2 to n3, live"), "{planned}");
+    expect_text(&client.shell("blixard vm move ledger --dry-run")?, "would move from n2 to n3, live")?;
 
-    let id = disturb_copy(to, "--live", "systemctl kill --signal=KILL 'blixard-confined-mirror-*'")?;
+    let id = disturb_copy(to, "--live", KILL_MIRROR)?;
     check_aborted([from, to], id, "has failed")?;
     let id = stall_migration(to)?;
     target.shell(&format!("! ip -br link | grep '^bx[0-9a-f].* UP ' && {}", signal_qemu("KILL")))?;

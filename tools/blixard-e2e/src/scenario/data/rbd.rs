@@ -7,9 +7,9 @@ use super::{deploy, expect_failure};
 use crate::host::Host;
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, init, join_with};
+use crate::scenario::cluster::{Kind, await_ready_count, bootstrap_config, init, join_with};
 use crate::scenario::guest::Guest;
-use crate::wait;
+use crate::{expect_text, wait};
 
 const MANUAL: &str = include_str!("../../../../../docs/manual/ceph.md");
 const STORAGE_UNIT: &str = "blixard-vm-default-ledger-rbd.service";
@@ -35,7 +35,7 @@ fn cluster(context: &mut Context) -> anyhow::Result<[Host; 3]> {
         }
         join_with(host, &binaries, server, Kind::Host, "[host.ceph]\n")?;
     }
-    server.await_success("test $(blixard node list | grep -cw ready) = 3")?;
+    await_ready_count(server, 3)?;
     Ok(hosts)
 }
 
@@ -47,15 +47,12 @@ fn find<'a>([client, second, third]: &'a [Host; 3], name: &'static str) -> anyho
 }
 
 fn await_healthy_on(ledger: Ledger<'_>) -> anyhow::Result<()> {
-    let (name, host) = (ledger.name, ledger.host.name());
-    ledger
-        .client
-        .await_success(&format!("blixard vm list | grep -w {name} | grep -w {host} | grep -w healthy"))
-        .map(drop)
-}
-
-fn await_ready(client: &Host) -> anyhow::Result<()> {
-    client.await_success("test $(blixard node list | grep -cw ready) = 3").map(drop)
+    let script = format!(
+        "blixard vm list | grep -w {} | grep -w {} | grep -w healthy",
+        ledger.name,
+        ledger.host.name()
+    );
+    ledger.client.await_success(&script).map(drop)
 }
 
 /// Kills the host of a ledger. Returns the seconds until it is healthy on the other, and the records that it finds.
@@ -67,7 +64,7 @@ fn fail_over(hosts: &[Host; 3], name: &'static str) -> anyhow::Result<(f64, u64)
     healthy?;
     let found = to.check_found(if name == "ledger" { acked } else { 0 })?;
     from.host.boot()?;
-    await_ready(to.client).map(|()| (elapsed.as_secs_f64(), found))
+    await_ready_count(to.client, 3).map(|()| (elapsed.as_secs_f64(), found))
 }
 
 /// The seconds of alternating failovers with RBD volumes, and with ephemeral ones.
@@ -105,13 +102,12 @@ fn survives_frozen_host(hosts: &[Host; 3]) -> anyhow::Result<()> {
     to.check_found(acked)?;
     // The old client resumes before anything can kill it.
     set_frozen(from.host, STORAGE_UNIT, false)?;
-    let written = from.host.shell(&format!("{write} || true"))?;
-    ensure!(written.contains("write failed"), "the old client printed: {written}");
+    expect_text(&from.host.shell(&format!("{write} || true"))?, "write failed")?;
     set_frozen(from.host, "*.s*", false)?;
     Guest { host: from.host, name: "ledger" }.await_no_unit()?;
     to.client.shell("rbd export -p blixard $(rbd ls blixard | grep first) /root/raw.img; cmp -i 8M:0 -n 4k /root/raw.img /dev/zero")?;
     to.next_acked()?;
-    await_ready(to.client)
+    await_ready_count(to.client, 3)
 }
 
 fn copies(hosts: &[Host; 3]) -> anyhow::Result<()> {

@@ -3,7 +3,10 @@
 use anyhow::ensure;
 use serde_json::json;
 
-use super::{KILL_DAEMON, await_operation, await_tidy, deploy, disturb, expect_failure, is_copying};
+use super::{
+    KILL_DAEMON, KILL_MIRROR, STOP_MIRROR, await_operation, await_tidy, deploy, disturb, expect_failure,
+    is_copying,
+};
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, start_cluster};
@@ -26,31 +29,16 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let acked = ledger.next_acked()?;
     await_operation(client, disturb(ledger, &create("daemon"), &copying, KILL_DAEMON)?)?;
     ledger.check_snapshot("daemon", acked)?;
-    let id = disturb(
-        ledger,
-        &create("target"),
-        &copying,
-        "systemctl kill --signal=KILL 'blixard-confined-mirror-*'",
-    )?;
+    let id = disturb(ledger, &create("target"), &copying, KILL_MIRROR)?;
     expect_failure(client, &format!("operation wait {id}"), 8, "has failed")?;
     // The stopped target also holds the guest's writes, until the cancellation releases them.
-    let id = disturb(
-        ledger,
-        &create("cancelled"),
-        &copying,
-        "systemctl kill --signal=STOP 'blixard-confined-mirror-*'",
-    )?;
+    let id = disturb(ledger, &create("cancelled"), &copying, STOP_MIRROR)?;
     expect_failure(client, "snapshot create ledger", 6, "already has an operation in progress")?;
     client.shell(&format!("blixard operation cancel {id}"))?;
     await_tidy(ledger)?;
     // The first server has led so far.
     let acked = ledger.next_acked()?;
-    let id = disturb(
-        ledger,
-        &create("two"),
-        &copying,
-        "systemctl kill --signal=STOP 'blixard-confined-mirror-*'",
-    )?;
+    let id = disturb(ledger, &create("two"), &copying, STOP_MIRROR)?;
     client.shell(&format!("{KILL_DAEMON}; systemctl stop blixardd"))?;
     host.run_ok(&["systemctl", "kill", "--signal=CONT", "blixard-confined-mirror-*"])?;
     await_operation(host, id)?;

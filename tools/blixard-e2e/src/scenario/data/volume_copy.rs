@@ -5,15 +5,12 @@ use serde_json::json;
 use super::{await_tidy, expect_failure};
 use crate::ledger::{self, Ledger};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, bootstrap_config, join};
+use crate::scenario::cluster::{API_LISTENER, Kind, bootstrap_config, join};
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [host, other] = &context.hosts()?;
-    host.install_blixard_with(
-        &binaries,
-        &(bootstrap_config(host, Kind::AllRoles) + "\n[api]\nlisten = \"0.0.0.0:7443\"\n"),
-    )?;
+    host.install_blixard_with(&binaries, &(bootstrap_config(host, Kind::AllRoles) + API_LISTENER))?;
     let policy = json!({
         "tenants": { "default": {}, "staging": { "quota": { "diskMib": 200 } } },
         "users": { "tester": { "roles": { "default": "operator", "staging": "deployer" } } },
@@ -34,15 +31,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         ("staging/db", "", other, acked),
     ] {
         host.shell(&format!("blixard volume copy default/ledger {vm} {options} --confirm"))?;
-        let image = |name| format!("/var/lib/blixard/vms/{vm}/{name}.img");
-        ledger::check_instant(
-            [ledger::records(target, &image("first"))?, ledger::records(target, &image("second"))?],
-            acked,
-        )?;
-        anyhow::ensure!(
-            target.shell(&format!("tail -c 63M {} | cksum", image("first")))? == sum,
-            "{vm} has other data"
-        );
+        let dir = format!("/var/lib/blixard/vms/{vm}");
+        ledger::check_images(target, &dir, acked)?;
+        let copied = target.shell(&format!("tail -c 63M {dir}/first.img | cksum"))?;
+        anyhow::ensure!(copied == sum, "{vm} has other data");
     }
     host.shell("blixard snapshot list staging/db | grep before-restore; ! blixard operation list | sed 1d | grep -v succeeded")?;
     expect_failure(host, "volume copy ledger staging/db --confirm", 6, "quota")?;

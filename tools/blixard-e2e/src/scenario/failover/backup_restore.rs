@@ -8,7 +8,7 @@ use super::{LIMIT, await_healthy};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::wait::{self, Seen};
+use crate::wait;
 
 const VM: &str = "sleeper-1";
 const BACKUP: &str = "/root/blixard.backup";
@@ -22,7 +22,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let [first, second, fresh] = &context.hosts()?;
     init(first, &binaries, Kind::AllRoles, "")?;
     join(second, &binaries, first, Kind::Host)?;
-    first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Sleepers(1))?])?;
+    fixture::deploy(first, Fixture::Sleepers(1))?;
     fresh.write(BACKUP, back_up(first, second)?, 0o600)?;
     first.kill()?;
     second.kill()?;
@@ -42,14 +42,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(has_node(fresh, "n3", "ready")?, "the fresh machine does not have its own name");
 
     // Deploy only after the first start has failed, so that the state holds an old fetch error.
-    wait::until("the missing closure to be reported", LIMIT, || {
-        let shown = fresh.run_ok(&["blixard", "vm", "show", VM])?;
-        Ok(if shown.contains("no other node has the closure") {
-            Seen::Done(())
-        } else {
-            Seen::Instead(shown)
-        })
-    })?;
+    wait::for_text("no other node has the closure", LIMIT, || fresh.run_ok(&["blixard", "vm", "show", VM]))?;
     fresh.shell(deploy)?;
     await_healthy(fresh, VM)?;
     let nodes = fresh.run_ok(&["blixard", "node", "list", "-q"])?;
@@ -68,8 +61,7 @@ fn back_up(server: &Host, host: &Host) -> anyhow::Result<Vec<u8>> {
     let refused =
         server.run(&[&member[..], &["blixard", "cluster", "backup", "/tmp/backup"]].concat())?.refused()?;
     ensure!(refused.contains("only root may create a backup"), "{refused}");
-    let refused = host.run(&["blixard", "cluster", "backup", BACKUP])?.refused()?;
-    ensure!(refused.contains("`server` role"), "{refused}");
+    host.run(&["blixard", "cluster", "backup", BACKUP])?.refused_with("`server` role")?;
     server.run_ok(&["blixard", "cluster", "backup", BACKUP, "--recipient", RECIPIENT])?;
     let mode = server.run_ok(&["stat", "-c", "%a", BACKUP])?;
     ensure!(mode == "600\n", "the backup has mode {mode}");
@@ -80,8 +72,7 @@ fn back_up(server: &Host, host: &Host) -> anyhow::Result<Vec<u8>> {
 fn restore(fresh: &Host) -> anyhow::Result<Vec<String>> {
     fresh.write("/root/backup.key", IDENTITY, 0o600)?;
     let confirmed = [&RECOVER[..], &["--node-off", "n1", "--confirm"]].concat();
-    let refused = fresh.run(&confirmed)?.refused()?;
-    ensure!(refused.contains("blixardd is running"), "{refused}");
+    fresh.run(&confirmed)?.refused_with("blixardd is running")?;
     fresh.run_ok(&["systemctl", "stop", "blixardd"])?;
     let plan = fresh.run(&RECOVER)?;
     ensure!(plan.status.code() == Some(6), "{}", plan.unexpected("should only have printed its plan"));

@@ -1,14 +1,14 @@
 //! The host that built and runs the VMs dies. Only standby copies of their closures remain.
 
 use anyhow::ensure;
+use serde_json::Value;
 
-use super::{LIMIT, Trio, await_healthy, figure};
+use super::{Trio, await_healthy, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, start_cluster};
 use crate::scenario::guest::{Guest, field};
-use crate::wait::{self, Seen};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
@@ -26,7 +26,9 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         builder.run_ok(&["blixard", "node", "uncordon", other.name()])?;
     }
     for vm in VMS {
-        await_copy(builder, vm)?;
+        let has_copy =
+            |shown: &Value| field(shown, "closureOn").as_array().is_some_and(|nodes| nodes.len() == 2);
+        Guest { host: builder, name: vm }.await_shown("have a standby copy", has_copy)?;
     }
     figure("standby copies exist after a second host became eligible", begun, trio.watch.now());
     let killed = trio.watch.now();
@@ -46,8 +48,7 @@ fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
     for other in others {
         builder.run_ok(&["blixard", "node", "cordon", other.name()])?;
     }
-    let flake = fixture::prepare(builder, Fixture::Guests)?;
-    builder.run_ok(&["blixard", "deploy", &flake])?;
+    fixture::deploy(builder, Fixture::Guests)?;
     for vm in VMS {
         await_healthy(builder, vm)?;
         let why = Guest { host: builder, name: vm }.shown()?;
@@ -55,13 +56,4 @@ fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
         ensure!(why.contains("no other node is eligible"), "{vm}: {why}");
     }
     Ok(())
-}
-
-/// Waits until a second host has the VM's closure.
-fn await_copy(queried: &Host, vm: &str) -> anyhow::Result<()> {
-    wait::until(&format!("a standby copy of {vm}"), LIMIT, || {
-        let shown = Guest { host: queried, name: vm }.shown()?;
-        let copied = field(&shown, "closureOn").as_array().is_some_and(|nodes| nodes.len() == 2);
-        Ok(if copied { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
-    })
 }

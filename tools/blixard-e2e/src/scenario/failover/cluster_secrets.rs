@@ -6,7 +6,7 @@ use super::runners::{self, Runner};
 use super::{LIMIT, NO_EXTENSION, await_healthy};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_ready, await_voters, bootstrap_config, init, join_with};
+use crate::scenario::cluster::{Kind, await_ready, await_voters, bootstrap_config, form};
 
 /// Unique strings, so that a search finds every copy.
 const FIRST: &str = "5be1-cluster-secret-first-90c4";
@@ -16,22 +16,17 @@ const RUNTIME_DIR: &str = "/run/blixard-vms/default/vault";
 const BACKUP: &str = "/root/blixard.backup";
 
 /// Copies its credentials to its runtime directory, which is in memory.
-const VAULT: Runner<'_> = Runner {
-    name: "vault",
-    build: "",
-    script: "cp $BLIXARD_CREDENTIALS_DIR/* $BLIXARD_RUNTIME_DIR/; exec sleep infinity",
-    spec: r#"secrets = [ "db-password" ]; hostKey = true; identity = { };"#,
-};
+const VAULT: Runner<'_> =
+    Runner::new("vault", "cp $BLIXARD_CREDENTIALS_DIR/* $BLIXARD_RUNTIME_DIR/; exec sleep infinity")
+        .with_spec(r#"secrets = [ "db-password" ]; hostKey = true; identity = { };"#);
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, witness, first, spare, fresh] = &context.hosts()?;
     let fencing = format!("[fencing]\n{NO_EXTENSION}");
-    init(builder, &binaries, Kind::Builds, &fencing)?;
-    for (host, kind) in [(witness, Kind::Witness), (first, Kind::AllRoles), (spare, Kind::Host)] {
-        join_with(host, &binaries, builder, kind, &fencing)?;
-    }
-    await_voters(builder, 3)?;
+    let nodes =
+        [(builder, Kind::Builds), (witness, Kind::Witness), (first, Kind::AllRoles), (spare, Kind::Host)];
+    form(&binaries, &nodes, &fencing)?;
     await_ready(builder, spare)?;
 
     missing_secret_changes_nothing(builder)?;
@@ -70,16 +65,14 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
 fn missing_secret_changes_nothing(host: &Host) -> anyhow::Result<()> {
     let flake = runners::write(host, &[Runner::sleeper("other"), Runner { build: "exit 1", ..VAULT }])?;
-    let refused = host.run(&["blixard", "deploy", flake])?.refused()?;
-    ensure!(refused.contains("blixard secret set default/db-password"), "{refused}");
+    host.run(&["blixard", "deploy", flake])?.refused_with("blixard secret set default/db-password")?;
     let vms = host.run_ok(&["blixard", "vm", "list", "-q"])?;
     ensure!(vms.is_empty(), "the refused deployment created {vms}");
     Ok(())
 }
 
 fn set(host: &Host, value: &str, expected: &str) -> anyhow::Result<()> {
-    let printed =
-        host.run_within(LIMIT, &["blixard", "secret", "set", "db-password"], value.as_bytes())?.ok()?;
+    let printed = host.set_secret("db-password", value)?;
     ensure!(printed == format!("default/db-password: {expected}\n"), "{printed}");
     Ok(())
 }

@@ -98,10 +98,7 @@ fn guest_has(guest: Guest<'_>, key: &str, epoch: u64) -> anyhow::Result<()> {
         let hash = guest.host.run_within(LIMIT, &["sha256sum"], secret.as_bytes())?.ok()?;
         let hash = hash.split_whitespace().next().unwrap_or_default().to_owned();
         let line = format!("blixard-secret {name} {hash} run 1.{epoch}");
-        wait::until(&format!("the guest to print {line}"), LIMIT, || {
-            let console = guest.console()?;
-            Ok(if console.contains(&line) { Seen::Done(()) } else { Seen::Instead(console) })
-        })?;
+        wait::for_text(&line, LIMIT, || guest.console())?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
+use crate::{expect_text, expect_texts};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
@@ -33,8 +34,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<()> {
     let guests = VMS.map(|name| Guest { host: home, name });
     for other in others {
-        let printed = home.run_ok(&["blixard", "node", "cordon", other.name()])?;
-        ensure!(printed.contains("cordoned"), "{printed}");
+        expect_text(&home.run_ok(&["blixard", "node", "cordon", other.name()])?, "cordoned")?;
     }
     for guest in guests {
         let shown = guest.await_status("healthy")?;
@@ -132,10 +132,7 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     ensure!(trio.run_of(vm)? == before, "a rejected command affected the VM");
     let declared = trio.watch.now();
     let printed = queried.run_ok(&["blixard", "node", "lost", host.name(), "--confirm", "--force"])?;
-    ensure!(
-        printed.contains("declared lost") && printed.contains("warning: the host is still reachable"),
-        "{printed}"
-    );
+    expect_texts(&printed, &["declared lost", "warning: the host is still reachable"])?;
     let after = trio.await_elsewhere(vm, host.name())?;
     let old = trio.end_of(&before)?;
     ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
@@ -146,11 +143,8 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
 }
 
 fn await_on(guest: Guest<'_>, host: &Host) -> anyhow::Result<()> {
-    wait::until(&format!("{} to be healthy on {}", guest.name, host.name()), super::LIMIT, || {
-        let shown = guest.shown()?;
-        let there = field(&shown, "status") == "healthy" && field(&shown, "node") == host.name();
-        Ok(if there { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
-    })
+    let is_there = |shown: &Value| field(shown, "status") == "healthy" && field(shown, "node") == host.name();
+    guest.await_shown(&format!("be healthy on {}", host.name()), is_there).map(drop)
 }
 
 fn events(queried: &Host, since: u64) -> anyhow::Result<Vec<Value>> {

@@ -9,7 +9,7 @@ use super::{figure, status};
 use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::guest::{Guest, field};
-use crate::wait;
+use crate::{expect_text, wait};
 
 const VM: &str = "web";
 /// Less than the backoff between five placements, and than the default health deadline.
@@ -35,8 +35,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let spec =
         r#"interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:01"; bridge = "absent"; } ];"#;
-    let printed = check_rollback(host, good.with_spec(spec), 4)?;
-    ensure!(printed.contains("absent"), "{printed}");
+    expect_text(&check_rollback(host, good.with_spec(spec), 4)?, "absent")?;
     ensure!(status::count_events(host, "failed")? == 3, "the host failure was not retried exactly once");
     Ok(())
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{NO_EXTENSION, Trio, await_healthy, cluster_of_three, lease_of};
+use super::{NO_EXTENSION, Trio, await_healthy, lease_of};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::await_voters;
+use crate::scenario::cluster::{Kind, await_voters, form, join_with};
 use crate::scenario::guest::Guest;
 use crate::wait::{self, Seen};
 
@@ -25,9 +25,6 @@ const G: Duration = Duration::from_secs(1);
 const W: Duration = Duration::from_millis(7500);
 
 const LIMIT: Duration = Duration::from_mins(1);
-
-/// The host that runs the VMs.
-const VICTIM: &str = "n3";
 
 /// Hypervisors that hold a tap and have a helper in a separate session, constrained to one labelled host. One has a
 /// shared directory, and one keeps running in a partition.
@@ -112,11 +109,20 @@ const FAULTS: [Fault; 8] = [
 ];
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = cluster_of_three(context, |host, config| {
-        let label = if host.name() == VICTIM { "labels = { fenced = \"yes\" }\n" } else { "" };
-        config.replace("[node]\n", &format!("[node]\n{label}")) + "[fencing]\n" + NO_EXTENSION
-    })?;
-    let [queried, _, host] = &hosts;
+    let binaries = context.binaries()?;
+    let hosts = context.hosts::<3>()?;
+    let [queried, second, host] = &hosts;
+    let fencing = format!("[fencing]\n{NO_EXTENSION}");
+    form(&binaries, &[(queried, Kind::AllRoles), (second, Kind::AllRoles)], &fencing)?;
+    // Only this host has the label that the VMs require.
+    join_with(
+        host,
+        &binaries,
+        queried,
+        Kind::AllRoles,
+        &format!("[node.labels]\nfenced = \"yes\"\n{fencing}"),
+    )?;
+    await_voters(queried, 3)?;
     queried.write("/root/fenced/flake.nix", FLAKE, 0o644)?;
     host.write("/etc/systemd/system/load@.service", LOAD_UNIT, 0o644)?;
     host.run_ok(&["systemctl", "daemon-reload"])?;
@@ -154,8 +160,7 @@ fn await_all_running(trio: &Trio, queried: &Host) -> anyhow::Result<()> {
 fn inject(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "service-watchdogs", fault.watchdogs])?;
     let unit = if fault.victim == Victim::Daemon { "blixardd" } else { "blixard-lease" };
-    let process = host.run_ok(&["systemctl", "show", "--property=MainPID", "--value", unit])?;
-    let process = process.trim();
+    let process = &host.main_pid(unit)?;
     let load = fault.load.map(|load| Load::begin(host, load)).transpose()?;
     let begun = trio.watch.now();
     // Signal directly, because PID 1 may be busy.

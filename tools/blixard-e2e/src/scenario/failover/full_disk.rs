@@ -11,10 +11,9 @@ const DISKS: &str = "/var/lib/blixard/disks";
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.shell(&format!("mkdir -p {DISKS} && mount -t tmpfs -o size=96M,mode=755 tmpfs {DISKS}"))?;
-    let config =
-        format!("[node]\nname = \"{}\"\n[host]\nstate_dir = \"{DISKS}\"\ndisk_mib = 64\n", host.name());
-    host.install_blixard_with(&context.binaries()?, &config)?;
-    host.run_ok(&["blixard", "deploy", &fixture::prepare(host, Fixture::FullDisk)?])?;
+    let settings = format!("[host]\nstate_dir = \"{DISKS}\"\ndisk_mib = 64\n");
+    host.install_single_node(&context.binaries()?, &settings)?;
+    fixture::deploy(host, Fixture::FullDisk)?;
     let guest = Guest { host, name: "writer" };
     guest.await_boot_after(0)?;
     let pid = guest.main_pid()?;
@@ -31,7 +30,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell(&format!("rm {DISKS}/filler"))?;
     guest.await_status("healthy")?;
     host.await_success(&format!("blixard vm logs writer | grep 'wrote block {}'", written + 2))?;
-    ensure!(guest.console_count("write failed")? == 0, "{}", guest.console()?);
+    guest.check_printed("write failed", 0)?;
     ensure!(guest.main_pid()? == pid, "the guest was restarted");
     Ok(())
 }

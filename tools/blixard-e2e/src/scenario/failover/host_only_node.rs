@@ -6,10 +6,13 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{LIMIT, NO_EXTENSION, Trio, figure, lease_of};
+use crate::expect_text;
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_ready, await_voters, init, join, join_with, leader};
+use crate::scenario::cluster::{
+    Kind, await_ready, await_voters, check_unavailable, form, join, join_with, leader,
+};
 use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 
@@ -17,11 +20,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let [builder, second, third, one, other] = &context.hosts()?;
     let servers = [builder.clone(), second.clone(), third.clone()];
-    init(builder, &binaries, Kind::Builds, "")?;
-    for server in [second, third] {
-        join(server, &binaries, builder, Kind::Witness)?;
-    }
-    await_voters(builder, 3)?;
+    form(&binaries, &[(builder, Kind::Builds), (second, Kind::Witness), (third, Kind::Witness)], "")?;
     // Each joins through a different server.
     for (host, server) in [(one, second), (other, third)] {
         join_with(host, &binaries, server, Kind::Host, &format!("[fencing]\n{NO_EXTENSION}"))?;
@@ -39,7 +38,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(trio.run_of(name)?.host == one.name(), "{name} runs on a cordoned host");
         Guest { host: one, name }.await_boot_after(0)?;
     }
-    fetched(one, "hello")?;
+    one.check_fetched("hello")?;
     survives_leader_kills(&trio, &servers, one)?;
     restarts_with_one_server_down(&trio, &servers, one)?;
     caller_is_recorded(second, one)?;
@@ -53,8 +52,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Requests are attributed to the user on the host, although a server executes them.
 fn caller_is_recorded(server: &Host, host: &Host) -> anyhow::Result<()> {
     let by = format!("root on {}", host.name());
-    let history = server.run_ok(&["blixard", "vm", "history", "hello"])?;
-    ensure!(history.contains(&by), "the history does not name the caller: {history}");
+    expect_text(&server.run_ok(&["blixard", "vm", "history", "hello"])?, &by)?;
     // The daemon looks up the group at startup.
     host.shell(
         "groupadd --force blixard; useradd --groups blixard --uid 4711 alice; systemctl restart blixardd",
@@ -65,9 +63,7 @@ fn caller_is_recorded(server: &Host, host: &Host) -> anyhow::Result<()> {
     }
     // Wait for the boot, or the guest would miss the shutdown request that follows.
     Guest { host, name: "world" }.await_boot_after(1)?;
-    let events = server.run_ok(&["blixard", "events"])?;
-    ensure!(events.contains(&format!("(by uid 4711 on {})", host.name())), "{events}");
-    Ok(())
+    expect_text(&server.run_ok(&["blixard", "events"])?, &format!("(by uid 4711 on {})", host.name()))
 }
 
 fn survives_leader_kills(trio: &Trio, servers: &[Host], host: &Host) -> anyhow::Result<()> {
@@ -125,20 +121,12 @@ fn closure_is_fetched_from_host(
         let moved = trio.await_elsewhere(vm, one.name())?;
         ensure!(moved.host == other.name(), "{moved:?}");
         super::await_healthy(second, vm)?;
-        fetched(other, vm)?;
+        other.check_fetched(vm)?;
     }
     // Also checks that a server can stream the console from a host-only node.
     Guest { host: third, name: "hello" }.await_boot_after(0)?;
     builder.run_ok(&["systemctl", "start", "blixardd"])?;
     await_voters(one, 3)
-}
-
-fn fetched(host: &Host, vm: &str) -> anyhow::Result<()> {
-    let journal = host.journal("blixardd")?;
-    let fetched =
-        |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
-    ensure!(journal.lines().any(fetched), "nothing was fetched for {vm}: {journal}");
-    Ok(())
 }
 
 /// A server is removed and rejoins as a new node. The host's stored node directory must follow.
@@ -182,19 +170,10 @@ fn unreachable_servers_give_one_error(servers: &[Host], host: &Host) -> anyhow::
     for server in servers {
         server.run_ok(&["systemctl", "stop", "blixardd"])?;
     }
-    let output = host.run(&["blixard", "vm", "list"])?;
-    let (code, all) = (output.status.code(), output.unexpected("should have been rejected"));
-    let stderr = output.refused()?;
-    ensure!(stderr.contains("no server responds"), "{all}");
+    let error = check_unavailable(host, &["blixard", "vm", "list"], "no server responds")?;
     for server in servers {
-        ensure!(
-            stderr.contains(&format!("{}:7440: ", server.address())),
-            "{} is missing: {all}",
-            server.name()
-        );
+        expect_text(&error, &format!("{}:7440: ", server.address()))?;
     }
-    ensure!(stderr.lines().filter(|line| line.starts_with("error")).count() == 1, "{all}");
-    ensure!(code == Some(3), "{code:?}: {all}");
     for server in servers {
         server.run_ok(&["systemctl", "start", "--no-block", "blixardd"])?;
     }
@@ -209,7 +188,5 @@ fn removed_host_is_rejected(server: &Host, host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     server.await_logged("Revoked")?;
     host.await_logged("it was removed from the cluster")?;
-    let refused = host.run(&["blixard", "vm", "list"])?.refused()?;
-    ensure!(refused.contains("no server responds"), "{refused}");
-    Ok(())
+    host.run(&["blixard", "vm", "list"])?.refused_with("no server responds")
 }

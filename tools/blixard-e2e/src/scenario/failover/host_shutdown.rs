@@ -3,6 +3,7 @@
 use anyhow::{Context as _, ensure};
 
 use super::{Trio, await_back, await_healthy, figure};
+use crate::expect_text;
 use crate::fixture::Fixture;
 use crate::scenario::Context;
 use crate::scenario::cluster::await_voters;
@@ -44,25 +45,15 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let console = host.journal(&guest.unit())?;
     let down = format!("blixard-guest {name} down");
     ensure!(console.matches(&down).count() == 1, "expected exactly one graceful shutdown: {console}");
-    let printed = host.journal("blixard-drain")?;
-    ensure!(printed.contains("guest shut down"), "{printed}");
+    expect_text(&host.journal("blixard-drain")?, "guest shut down")?;
     // Check the shutdown order.
-    let order = host.run_ok(&[
-        "journalctl",
-        "--no-pager",
-        "--boot=-1",
-        "--output=cat",
-        "--unit=blixard-drain",
-        "--unit=blixard-lease",
-        "--unit=blixardd",
-    ])?;
+    let units = "--unit=blixard-drain --unit=blixard-lease --unit=blixardd";
+    let order = host.shell(&format!("journalctl --no-pager --boot=-1 --output=cat {units}"))?;
     let at = |words: &str| order.rfind(words).with_context(|| format!("no {words:?} in {order}"));
-    let queried = at("guest shut down")?;
-    ensure!(
-        queried < at("Stopped blixard-lease.service")?,
-        "the lease watchdog stopped before the guest: {order}"
-    );
-    ensure!(queried < at("Stopped blixardd.service")?, "the daemon stopped before the guest: {order}");
+    for unit in ["blixard-lease", "blixardd"] {
+        let stopped = at(&format!("Stopped {unit}.service"))?;
+        ensure!(at("guest shut down")? < stopped, "{unit} stopped before the guest: {order}");
+    }
     trio.check_not_restarted(&before)?;
     trio.check_never_twice()
 }

@@ -9,12 +9,11 @@ use crate::scenario::Context;
 use crate::scenario::cluster::{Kind, await_ready, start_cluster};
 
 /// Adds an `x` to its volume at each start, and prints them all.
-const DATABASE: Runner<'_> = Runner {
-    name: "db",
-    build: "",
-    script: "n=$(head -c 8 data.img | tr -cd x)x; printf $n 1<>data.img; echo starts=$n.; exec sleep infinity",
-    spec: LOCAL_VOLUME,
-};
+const DATABASE: Runner<'_> = Runner::new(
+    "db",
+    "n=$(head -c 8 data.img | tr -cd x)x; printf $n 1<>data.img; echo starts=$n.; exec sleep infinity",
+)
+.with_spec(LOCAL_VOLUME);
 const VMS: [Runner<'_>; 3] = [DATABASE, Runner::sleeper("web"), Runner::sleeper("cache")];
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {

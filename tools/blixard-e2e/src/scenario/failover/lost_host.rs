@@ -1,13 +1,16 @@
 //! A host dies, is partitioned or hangs. Its VM stops there before it starts elsewhere, and does not return.
 
+use std::time::Duration;
+
 use anyhow::ensure;
 
-use super::{GUESTS, Span, Trio, await_back, await_healthy, figure};
+use super::{GUESTS, LIMIT, Span, Trio, await_back, await_healthy, events_or_nothing, figure};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::cluster::await_voters;
 use crate::scenario::guest::Guest;
+use crate::wait::{self, Seen};
 
 const VMS: [&str; 2] = ["hello", "world"];
 
@@ -78,7 +81,7 @@ pub(crate) fn daemon_hung(context: &mut Context) -> anyhow::Result<()> {
     // start guard, which refuses it, but which the monitor cannot tell from the VM.
     let host = trio.host(&run.host)?;
     host.await_no_output(
-        super::LIMIT,
+        LIMIT,
         "systemctl list-units --no-legend --state=activating 'blixard-*'; systemctl list-jobs --no-legend 'blixard-*'",
     )?;
     host.shell("systemctl kill --signal=CONT blixardd")?;
@@ -99,8 +102,37 @@ pub(crate) fn host_reboot(context: &mut Context) -> anyhow::Result<()> {
     // The host is eligible again. An existing VM prefers its previous host, while a new one goes to the emptiest.
     let queried = trio.other_than(host)?;
     queried.run_ok(&["blixard", "vm", "delete", name])?;
-    queried.run_ok(&["blixard", "deploy", &fixture::prepare(queried, Fixture::ThreeGuests)?])?;
+    fixture::deploy(queried, Fixture::ThreeGuests)?;
     await_healthy(host, name)?;
     ensure!(trio.run_of(name)?.host == run.host, "the emptiest host is not used: {:?}", trio.watch.spans());
     trio.check_never_twice()
+}
+
+/// Returns, per round, the time from killing a VM's host until its unit was active on another. The killed host may be
+/// the leader.
+///
+/// # Errors
+/// If the VM does not move, or runs twice.
+pub fn time_host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow::Result<Vec<Duration>> {
+    const VM: &str = "sleeper-1";
+    let trio = Trio::with(context, profile, Fixture::Sleepers(1), &[VM])?;
+    let mut times = Vec::new();
+    for _ in 0..rounds {
+        let run = trio.run_of(VM)?;
+        let (host, queried) = (trio.host(&run.host)?, trio.other_than(trio.host(&run.host)?)?);
+        let times_back = || anyhow::Ok(events_or_nothing(queried)?.matches("node-back").count());
+        let before = times_back()?;
+        let killed = trio.watch.now();
+        host.kill()?;
+        let moved = trio.await_elsewhere(VM, &run.host)?;
+        times.push(moved.from.saturating_sub(killed));
+        host.boot()?;
+        await_voters(queried, 3)?;
+        wait::until("the host to return", LIMIT, || {
+            let back = times_back()?;
+            Ok(if back > before { Seen::Done(()) } else { Seen::Instead(format!("{back} times")) })
+        })?;
+    }
+    trio.check_never_twice()?;
+    Ok(times)
 }

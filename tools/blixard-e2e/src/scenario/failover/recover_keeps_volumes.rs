@@ -5,6 +5,7 @@ use anyhow::{Context as _, ensure};
 use super::super::cluster::{Kind, await_ready, await_voters, bootstrap_config, init, join, token};
 use super::await_healthy;
 use super::runners::{self, LOCAL_VOLUME, Runner};
+use crate::expect_texts;
 use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::guest::Guest;
@@ -52,21 +53,16 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 }
 
 fn rejoin(host: &Host, server: &Host, named: &str) -> anyhow::Result<()> {
-    let refused = host.run(&["blixardd", "rejoin", named.trim()])?.refused()?;
-    ensure!(refused.contains("blixardd is running"), "{refused}");
+    host.run(&["blixardd", "rejoin", named.trim()])?.refused_with("blixardd is running")?;
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     let guest = Guest { host, name: "db" };
     let pid = guest.main_pid()?.context("db does not run")?;
-    let refused = host.run(&["blixardd", "rejoin", &token(server, &[])?])?.refused()?;
-    ensure!(refused.contains("token create --node n2"), "{refused}");
+    host.run(&["blixardd", "rejoin", &token(server, &[])?])?.refused_with("token create --node n2")?;
     ensure!(guest.main_pid()? == Some(pid), "a refused rejoin stopped the guest");
 
     host.write("/root/token", named, 0o600)?;
     let printed = host.shell("blixardd rejoin - < /root/token")?;
-    ensure!(
-        printed.contains("has 1 volume on this node") && printed.contains("default/later:data"),
-        "{printed}"
-    );
+    expect_texts(&printed, &["has 1 volume on this node", "default/later:data"])?;
     ensure!(guest.main_pid()?.is_none(), "the guest from before the recovery still runs");
     host.run_ok(&["systemctl", "start", "blixardd"]).map(drop)
 }

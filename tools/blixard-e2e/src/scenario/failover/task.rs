@@ -3,6 +3,7 @@
 use anyhow::ensure;
 
 use super::LIMIT;
+use crate::expect_text;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
@@ -45,8 +46,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
 
 /// Only an explicit request runs a finished task again.
 fn finished_task_stays_finished(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::Result<()> {
-    let plan = host.run_ok(&["blixard", "deploy", "--dry-run", &format!("{flake}#once")])?;
-    ensure!(plan.contains("done"), "{plan}");
+    expect_text(&host.run_ok(&["blixard", "deploy", "--dry-run", &format!("{flake}#once")])?, "done")?;
     deploy(host, flake, once.name)?;
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     succeeded(once)?;

@@ -8,7 +8,7 @@ use super::runners::{self, Runner};
 use super::{Span, Trio, await_healthy, status};
 use crate::host::Host;
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, await_voters, init, join_with};
+use crate::scenario::cluster::{Kind, await_voters, start_cluster_with};
 use crate::scenario::guest::field;
 
 const VM: &str = "web";
@@ -18,11 +18,8 @@ const OUTAGE: Duration = Duration::from_secs(12);
 const FENCING: &str = "[fencing]\nrestart_lease_ms = 30000\n";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
-    let binaries = context.binaries()?;
-    let hosts = context.hosts::<2>()?;
+    let hosts = start_cluster_with(context, [Kind::AllRoles; 2], FENCING)?;
     let [voter, other] = &hosts;
-    init(voter, &binaries, Kind::AllRoles, FENCING)?;
-    join_with(other, &binaries, voter, Kind::AllRoles, FENCING)?;
     let trio = Trio::watching(&hosts, &[])?;
     runners::deploy_on(voter, &hosts, other, &[Runner::sleeper(VM)])?;
     let run = trio.await_run(VM)?;

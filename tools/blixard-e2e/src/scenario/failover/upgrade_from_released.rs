@@ -133,11 +133,7 @@ fn upgrade(context: &mut Context, release: &Release) -> anyhow::Result<()> {
     await_healthy(first, VOLUME_GUEST)?;
     ensure!(await_disk_marker(first, 2)? == marker, "the volume's contents changed");
     let volume_guest = Guest { host: first, name: VOLUME_GUEST };
-    ensure!(
-        volume_guest.shutdowns()? == 1,
-        "the guest was not shut down cleanly: {}",
-        volume_guest.console()?
-    );
+    volume_guest.check_shutdowns(1)?;
     for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete straggler"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }
@@ -211,8 +207,7 @@ fn upgrade_together(
 
     first.await_success("(blixard status || true) | grep 'too old on n4:'")?;
     let flake = runners::write(first, &[Runner::sleeper("early")])?;
-    let refusal = first.run(&["blixard", "deploy", flake])?.refused()?;
-    ensure!(refusal.contains("too old on n4:"), "{refusal}");
+    first.run(&["blixard", "deploy", flake])?.refused_with("too old on n4:")?;
     restart_upgraded(old_host, binaries)?;
     first.await_success(&format!("blixard plan {flake}"))?;
     first.run_ok(&["blixard", "cluster", "failover", "resume"])?;
@@ -249,7 +244,7 @@ fn new_rules_are_on(trio: &Trio, first: &Host) -> anyhow::Result<()> {
     let runs = [&trio.run_of(DATABASE)?, &trio.run_of(VOLUME_GUEST)?];
     status::await_armed(first)?;
     deploy_database(first, 0)?;
-    first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Volumes)?])?;
+    fixture::deploy(first, Fixture::Volumes)?;
     await_renewed(&trio.hosts)?;
     trio.check_running_for(Duration::ZERO, &runs)?;
     ensure!(!runners::is_unfenced(first, DATABASE)?, "an unchanged deployment unfenced a VM");

@@ -4,11 +4,12 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{LIMIT, Trio, await_back, await_healthy, runners, status};
+use crate::expect_texts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::Context;
 use crate::scenario::cluster::{await_ready, await_voters};
-use crate::scenario::guest::Guest;
+use crate::scenario::guest::{Guest, field};
 use crate::wait::{self, Seen};
 
 const VM: &str = "ledger";
@@ -99,12 +100,7 @@ fn made(host: &Host, queried: &Host) -> anyhow::Result<Found> {
     let expected =
         [format!("default/ledger:data {name} created 8"), format!("default/ledger:files {name} created 16")];
     ensure!(volumes(queried)? == expected, "{:?}", volumes(queried)?);
-    let sizes = host.run_ok(&[
-        "stat",
-        "--format=%s %a",
-        &format!("{HOME}/data.img"),
-        &format!("{HOME}/scratch.img"),
-    ])?;
+    let sizes = host.shell(&format!("stat --format='%s %a' {HOME}/data.img {HOME}/scratch.img"))?;
     ensure!(sizes == "8388608 600\n4194304 600\n", "{sizes}");
     let label = host.run_ok(&["e2label", &format!("{HOME}/disks/files.img")])?;
     ensure!(label.trim() == "files", "{label}");
@@ -188,18 +184,11 @@ fn await_waiting(trio: &Trio, (host, queried): (&Host, &Host)) -> anyhow::Result
     host.kill()?;
     let reason =
         format!("volumes data, files are on {}, which is not eligible: the host is lost", host.name());
-    wait::until("the VM to wait for its host", LIMIT, || {
-        let shown = Guest { host: queried, name: VM }.shown()?;
-        let waits = shown.get("status").and_then(Value::as_str) == Some("pending")
-            && shown.get("reason").is_some_and(|text| text.to_string().contains(&reason));
-        Ok(if waits { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
+    Guest { host: queried, name: VM }.await_shown("wait for its host", |shown| {
+        field(shown, "status") == "pending" && field(shown, "reason").to_string().contains(&reason)
     })?;
     let explained = queried.run_ok(&["blixard", "vm", "explain", VM])?;
-    ensure!(
-        explained.contains("backup restore")
-            && explained.contains("`blixard volume forget default/ledger:data`"),
-        "{explained}"
-    );
+    expect_texts(&explained, &["backup restore", "`blixard volume forget default/ledger:data`"])?;
     ensure!(explained.contains("does not have volume data"), "{explained}");
     ensure!(trio.run_of(VM).is_err(), "the VM is running: {:?}", trio.watch.spans());
     Ok(())
@@ -227,8 +216,7 @@ fn runs_elsewhere_when_abandoned(
     let refused = queried.run(&["blixard", "volume", "forget", VM, "--confirm"])?.refused()?;
     ensure!(refused.contains("is in use: VM default/ledger is placed on a host"), "{refused}");
     await_waiting(trio, (host, queried))?;
-    let unconfirmed = queried.run(&["blixard", "volume", "forget", VM])?.refused()?;
-    ensure!(unconfirmed.contains("nothing was changed"), "{unconfirmed}");
+    queried.run(&["blixard", "volume", "forget", VM])?.refused_with("nothing was changed")?;
     queried.run_ok(&["blixard", "volume", "forget", VM, "--confirm"])?;
     let moved = trio.await_elsewhere(VM, host.name())?;
     await_healthy(queried, VM)?;

@@ -125,7 +125,7 @@ fn look(begun: Instant, places: &[Place], over: &AtomicBool, spans: &Mutex<Vec<S
             let mut spans = spans.lock();
             running.retain(|(of, vm), &mut index| {
                 let goes_on = of != host || populated.contains(vm);
-                if let Some(span) = spans.get_mut(index).filter(|_| !goes_on) {
+                if !goes_on && let Some(span) = spans.get_mut(index) {
                     span.to = Some(at);
                 }
                 goes_on

@@ -1,10 +1,9 @@
 //! Orders, renewals and their failures.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 
-use super::{DOMAINS, FLOATING, expect, refused, web};
+use super::{DOMAINS, FLOATING, refused, web};
+use crate::expect_text;
 use crate::host::Host;
 use crate::ingress::{self, Guest, Site, curl};
 
@@ -29,10 +28,6 @@ pub(super) fn policy(site: Site<'_>, acme: &str, more: &str) -> String {
     )
 }
 
-fn set_secret(host: &Host, name: &str, value: &str) -> anyhow::Result<String> {
-    host.run_within(Duration::from_mins(1), &["blixard", "secret", "set", name], value.as_bytes())?.ok()
-}
-
 fn orders(site: Site<'_>) -> anyhow::Result<usize> {
     Ok(site.outside.journal("pebble")?.matches("Added order").count())
 }
@@ -51,13 +46,13 @@ pub(super) fn each_name_is_ordered_once(site: Site<'_>, acme: &str) -> anyhow::R
         "EXEC_PATH=/usr/local/lib/dns-hook\r\nDNS_API=\"http://{}:8055\"\r\n",
         site.outside.address()
     );
-    set_secret(first, "admin/dns", &variables)?;
-    set_secret(first, "admin/pem", &site.self_signed("own.example.test", "rsa:2048")?)?;
-    expect(&ingress::apply(first, &policy(site, acme, ""))?, "+ ingress ACME account")?;
+    first.set_secret("admin/dns", &variables)?;
+    first.set_secret("admin/pem", &site.self_signed("own.example.test", "rsa:2048")?)?;
+    expect_text(&ingress::apply(first, &policy(site, acme, ""))?, "+ ingress ACME account")?;
     let output = ingress::deploy(first, &[&web(DOMAINS)])?;
-    expect(&output, "URL: https://xn--bcher-kva.example.test")?;
+    expect_text(&output, "URL: https://xn--bcher-kva.example.test")?;
     ensure!(!output.contains("warning"), "{output}");
-    expect(&first.shell("blixard vm show web-0")?, "https://wiki.example.test")?;
+    expect_text(&first.shell("blixard vm show web-0")?, "https://wiki.example.test")?;
     for node in site.nodes {
         for name in ["wiki", "xn--bcher-kva", "nas.home", "any.home", "own"] {
             site.outside.await_success(&format!(
@@ -72,7 +67,7 @@ pub(super) fn each_name_is_ordered_once(site: Site<'_>, acme: &str) -> anyhow::R
         site.outside
             .shell(&format!("{} '{name}.example.test/.well-known/acme-challenge/{token}'", curl(FLOATING)))
     };
-    expect(&challenge("wiki", "abc")?, "abc.")?;
+    expect_text(&challenge("wiki", "abc")?, "abc.")?;
     ensure!(!challenge("other", "abc")?.contains("abc") && !challenge("wiki", "<abc>")?.contains("abc"));
     let exposed = "setpriv --reuid 65534 sh -c 'cat /run/blixard/ingress/files/* /run/blixard-ingress-files/*' 2>&1 || true";
     ensure!(!first.shell(exposed)?.contains("PRIVATE KEY"), "any user can read the keys");
@@ -91,7 +86,7 @@ pub(super) fn websocket_survives_a_renewal(site: Site<'_>) -> anyhow::Result<()>
     outside.await_success("grep '^HTTP/1.1 101' /run/received")?;
     let serial = serial(first.address(), "wiki.example.test");
     let before = outside.shell(&serial)?;
-    expect(&first.shell("blixard ingress renew WIKI.example.test")?, "renewed")?;
+    expect_text(&first.shell("blixard ingress renew WIKI.example.test")?, "renewed")?;
     outside.await_success(&format!("[ $({serial}) != {} ]", before.trim()))?;
     outside.shell("echo still open >> /run/sent")?;
     outside.await_success("grep 'still open' /run/received").map(drop)
@@ -103,17 +98,17 @@ pub(super) fn bad_certificate_affects_only_its_domain(site: Site<'_>) -> anyhow:
         ("junk".to_owned(), "no valid certificate"),
         (site.self_signed("other.test", "rsa:2048")?, "not valid for"),
     ] {
-        let error = set_secret(first, "admin/pem", &value).err().context("a bad certificate was accepted")?;
-        expect(&format!("{error:#}"), cause)?;
+        let error = first.set_secret("admin/pem", &value).err().context("a bad certificate was accepted")?;
+        expect_text(&format!("{error:#}"), cause)?;
     }
     refused(first, "blixard secret delete admin/pem", "needs the secret")?;
     // OpenSSL refuses a chain with such a weak key, which the server does not check.
     let weak = site.self_signed("ca.test", "rsa:512")?;
     let weak = weak.split("-----BEGIN PRIVATE").next().unwrap_or_default();
-    set_secret(first, "admin/pem", &(site.self_signed("own.example.test", "rsa:2048")? + weak))?;
+    first.set_secret("admin/pem", &(site.self_signed("own.example.test", "rsa:2048")? + weak))?;
     first.await_success("blixard status | grep 'HAProxy refuses the certificate for own.example.test'")?;
     outside.shell(&format!("{} -f https://wiki.example.test", curl(first.address())))?;
-    set_secret(first, "admin/pem", &site.self_signed("own.example.test", "rsa:2048")?)?;
+    first.set_secret("admin/pem", &site.self_signed("own.example.test", "rsa:2048")?)?;
     outside.await_success(&format!("{} -f https://own.example.test", curl(first.address()))).map(drop)
 }
 
@@ -122,8 +117,8 @@ pub(super) fn outage_is_a_warning(site: Site<'_>) -> anyhow::Result<()> {
     let ([first, ..], outside) = (site.nodes, site.outside);
     outside.shell("systemctl stop pebble")?;
     let output = ingress::deploy(first, &[&Guest::new("late", r#"domains = [ "late.example.test" ];"#)])?;
-    expect(&output, "warning: late.example.test: cannot reach the certificate authority")?;
-    expect(&first.shell("blixard ingress list")?, "late.example.test: cannot reach")?;
+    expect_text(&output, "warning: late.example.test: cannot reach the certificate authority")?;
+    expect_text(&first.shell("blixard ingress list")?, "late.example.test: cannot reach")?;
     refused(first, "blixard ingress renew private.example.test", "cannot reach the certificate authority")?;
     outside.shell(&format!("{} -f https://wiki.example.test", curl(FLOATING)))?;
     // A domain that lacks its certificate is not served in plain HTTP.

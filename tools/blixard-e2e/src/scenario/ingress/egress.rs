@@ -4,11 +4,12 @@
 
 use anyhow::ensure;
 
-use super::{expect, refused};
+use super::refused;
+use crate::expect_text;
 use crate::host::Host;
 use crate::ingress::{self, Guest};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, init, join};
+use crate::scenario::cluster::{Kind, await_ready_count, init, join};
 
 const PUBLIC: &str = "203.0.113.7";
 const ALLOWED: &str = "10.77.0.103";
@@ -27,7 +28,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     [server, host].into_iter().try_for_each(ingress::install_guest)?;
     init(server, &binaries, Kind::AllRoles, "[ingress]\nenable = true\n")?;
     join(host, &binaries, server, Kind::Host)?;
-    server.await_success("[ $(blixard node list | grep -cw ready) = 2 ]")?;
+    await_ready_count(server, 2)?;
     outside.shell(&format!(
         "ip address add {PUBLIC}/32 dev host0; ip address add {ALLOWED}/24 dev host0
          mkdir /run/www; echo outside > /run/www/index.html; systemd-run -q busybox httpd -f -h /run/www"
@@ -92,7 +93,7 @@ fn local_replica_sees_the_client(nodes @ [server, _]: [&Host; 2], outside: &Host
 
 fn policy_requires_a_limit(server: &Host, host: &Host) -> anyhow::Result<()> {
     let policy = r#"tenants.default.allow = { egress = "internet"; networks = [ "10.77.0.96/28" ]; };"#;
-    expect(
+    expect_text(
         &ingress::apply(server, policy)?,
         "VM default/open keeps outbound connections to private networks",
     )?;

@@ -5,22 +5,13 @@ use anyhow::Context as _;
 
 use crate::host::Host;
 use crate::ingress::Site;
+use crate::scenario::Context;
 use crate::scenario::cluster::leader;
-use crate::scenario::{Area, Context, Needs, Scenario, Tier};
 use crate::{runners, steps};
-
-pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
-    name: "guarded_rollback",
-    shows: "no anonymous request reaches a guarded generation in a failed update, an abort, a rename or a leader's death",
-    tier: Tier::Long,
-    area: Area::Network,
-    needs: Needs::Blixard,
-    run,
-};
 
 const STEPS: &str = "tools/blixard-e2e/src/scenario/ingress/guarded_rollback";
 
-fn run(context: &mut Context) -> anyhow::Result<()> {
+pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(4)?.hosts();
     let site = Site::install(hosts, &binaries)?;

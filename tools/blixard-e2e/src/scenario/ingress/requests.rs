@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{FLOATING, certificates, expect, refused};
+use super::{FLOATING, certificates, refused};
+use crate::expect_text;
 use crate::ingress::{self, Guest, Site, curl};
 
 const FORGED: &str = "-H 'X-Forwarded-For: 192.0.2.66' -H 'X_Forwarded_For: 192.0.2.66' -H 'Forwarded: for=192.0.2.66' \
@@ -19,18 +20,18 @@ pub(super) fn client_is_known(site: Site<'_>, acme: &str) -> anyhow::Result<()> 
                 "{} {option} {FORGED} -w 'version %{{http_version}}' https://Wiki.example.test",
                 curl(target)
             ))?;
-            expect(&page, &format!("x-forwarded-for: {client}\nx-forwarded-proto: https\n"))?;
+            expect_text(&page, &format!("x-forwarded-for: {client}\nx-forwarded-proto: https\n"))?;
             ensure!(page.ends_with(&format!("version {version}")) && !page.contains("192.0.2.66"), "{page}");
         }
     }
     let plain = format!("{} -i {FORGED} 'wiki.example.test/a?b'", curl(first.address()));
-    expect(&outside.shell(&plain)?, "location: https://wiki.example.test/a?b")?;
+    expect_text(&outside.shell(&plain)?, "location: https://wiki.example.test/a?b")?;
     // A load balancer that has ended TLS is not redirected.
     ingress::apply(
         first,
         &certificates::policy(site, acme, &format!("trustedProxies = [ {:?} ];", outside.address())),
     )?;
-    expect(
+    expect_text(
         &outside.await_success(&format!("{plain} | grep x-forwarded"))?,
         "x-forwarded-for: 192.0.2.66\nx-forwarded-proto: https\n",
     )?;

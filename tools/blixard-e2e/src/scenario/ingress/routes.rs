@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::ingress::{self, Client};
 use crate::release::{FIFTH, Release};
 use crate::scenario::Context;
-use crate::scenario::cluster::{Kind, config, init};
+use crate::scenario::cluster::{Kind, await_ready_count, config, init};
 use crate::{Workspace, conda, process};
 
 const ENABLED: &str = "\n[ingress]\nenable = true\n";
@@ -33,7 +33,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     [first, old].into_iter().try_for_each(ingress::install_guest)?;
     install_programs(&workspace, first)?;
     crate::steps::install_library(first)?;
-    first.await_success("[ $(blixard node list | grep -cw ready) = 3 ]")?;
+    await_ready_count(first, 3)?;
     let step = |name: &str| {
         first.run_ok(&["bash", "/root/steps.sh", name, second.address(), old.address()]).map(drop)
     };

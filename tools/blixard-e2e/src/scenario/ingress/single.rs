@@ -1,8 +1,9 @@
 //! The ingress on one host: beside a VM that publishes its ports, and without its programs.
 
-use super::{expect, refused};
+use super::refused;
 use crate::ingress::{self, Guest};
 use crate::scenario::Context;
+use crate::{expect_text, expect_texts};
 
 const ACME: &str =
     r#"ingress.acme = { email = "a@b.test"; acceptTerms = true; server = "https://127.0.0.1:9/dir"; };"#;
@@ -15,7 +16,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
         Guest::new("old", "publish = 80;").with("ports.tls = { port = 8000; publish = 443; };"),
         Guest::new("new", r#"domains = [ "new.localhost" ];"#),
     );
-    expect(&ingress::deploy(host, &[&old, &new])?, "warning: no host serves the domains")?;
+    expect_text(&ingress::deploy(host, &[&old, &new])?, "warning: no host serves the domains")?;
 
     host.shell(
         r"mv /usr/sbin/haproxy /usr/bin/lego /root; printf '\n[ingress]\nenable = true\n' >> /etc/blixard/blixardd.toml
@@ -25,9 +26,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.await_success("(blixard doctor || true) | grep 'fix: install the package haproxy'")?;
     refused(host, "blixard doctor", "fix: install the package lego")?;
     let output = ingress::deploy(host, &[&old, &new])?;
-    ["install the package haproxy", "install the package lego"]
-        .iter()
-        .try_for_each(|fix| expect(&output, fix))?;
+    expect_texts(&output, &["install the package haproxy", "install the package lego"])?;
 
     host.shell("mv /root/haproxy /usr/sbin; mv /root/lego /usr/bin")?;
     ingress::apply(host, "")?;

@@ -1,7 +1,5 @@
 //! The Debian package on a fresh host: install, deploy, upgrade, remove, reinstall and purge.
 
-#![allow(clippy::print_stdout, reason = "progress of the package build is for the developer at the terminal")]
-
 use anyhow::{Context as _, ensure};
 
 use super::{deploy_with_profile, move_nix_to_profile};
@@ -81,8 +79,7 @@ fn upgrade_keeps_the_guest(guest: Guest<'_>) -> anyhow::Result<()> {
 fn invalid_configuration_keeps_the_daemon(host: &Host) -> anyhow::Result<()> {
     let daemon = host.main_pid("blixardd")?;
     host.write(CONFIG, "[cluster]\nadvertize = \"n1:7440\"\n", 0o644)?;
-    let error = host.run(&INSTALL)?.refused()?;
-    ensure!(error.contains("advertize"), "the error does not name the key: {error}");
+    host.run(&INSTALL)?.refused_with("advertize")?;
     ensure!(host.main_pid("blixardd")? == daemon, "the daemon was stopped");
     host.write(CONFIG, "", 0o644)?;
     host.run_ok(&["dpkg", "--configure", "blixard"]).map(drop)

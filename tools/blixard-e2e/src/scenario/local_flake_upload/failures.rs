@@ -4,8 +4,10 @@ use anyhow::{Context as _, ensure};
 
 use super::super::bad_input::{Expected, check};
 use super::{
-    Case, LIMIT, ROOTS, SPOOL, await_no_uploads, begin, deploy, deploy_log, ended, owner, owner_ok, runner,
+    Case, LIMIT, ROOTS, SPOOL, await_no_uploads, begin, deploy, deploy_log, ended, owner, owner_ok,
+    single_vm_flake,
 };
+use crate::expect_text;
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
@@ -18,8 +20,7 @@ pub(super) const CASES: &[Case] = &[
 
 /// Creates a flake for this VM, and a `nix` wrapper that pipes NAR dumps through `treatment`.
 fn prepare(host: &Host, name: &str, treatment: &str) -> anyhow::Result<()> {
-    let flake =
-        format!("{{ outputs = {{ self }}: {{ microvms.{name} = {}; }}; }}", runner(name, "", "\"${self}\""));
+    let flake = single_vm_flake(name, "", "\"${self}\"");
     host.write("/tmp/flake.nix", flake, 0o644)?;
     let nix = format!(
         "#!/bin/bash\ncase \"$*\" in\n*dump-path*) /usr/bin/nix \"$@\" | {treatment} ;;\n*) exec /usr/bin/nix \"$@\" ;;\nesac\n"
@@ -43,14 +44,8 @@ fn check_not_in_store(host: &Host, name: &str) -> anyhow::Result<()> {
 fn corrupt_source(host: &Host) -> anyhow::Result<()> {
     prepare(host, "corrupt", "sed s/schema/schemo/")?;
     let refused = owner(host, &prepared_deploy("corrupt"))?;
-    check(
-        &refused,
-        &Expected {
-            code: 6,
-            mentions: &["the upload for /nix/store/", "has the hash"],
-            hint: "run the command again",
-        },
-    )?;
+    let mentions = &["the upload for /nix/store/", "has the hash"];
+    check(&refused, &Expected { code: 6, mentions, hint: "run the command again" })?;
     check_not_in_store(host, "corrupt")?;
     deploy(host, "./corrupt").map(drop).context("deploying the intact source")
 }
@@ -109,6 +104,5 @@ fn concurrent_gc(host: &Host) -> anyhow::Result<()> {
         printed.contains(source) && !collected.contains(source),
         "the upload was collected:\n{collected}"
     );
-    ensure!(printed.contains("exit 0"), "{printed}");
-    Ok(())
+    expect_text(&printed, "exit 0")
 }

@@ -4,6 +4,7 @@ use anyhow::ensure;
 
 use super::super::bad_input::{Expected, check};
 use super::{Case, HOME, check_matches_local_evaluation, deploy, owner, owner_ok, runner};
+use crate::expect_text;
 use crate::host::Host;
 
 pub(super) const CASES: &[Case] = &[
@@ -14,6 +15,7 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 const SERVER: &str = "127.0.0.1:8099";
+const LOCK: &str = "nix flake lock --store ~/.cache/blixard/store 2>/dev/null";
 
 fn flake(input: &str, name: &str) -> String {
     let runner = runner(name, "grep -q lib ${lib}/file", "\"${lib}\"");
@@ -25,10 +27,9 @@ fn flake(input: &str, name: &str) -> String {
 
 fn local_input(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake(&format!("path:{HOME}/lib"), "local"), 0o644)?;
-    let lock = "nix flake lock --store ~/.cache/blixard/store 2>/dev/null";
     owner_ok(
         host,
-        &format!("mkdir -p lib local; echo lib > lib/file; cd local; cp /tmp/flake.nix .; {lock}"),
+        &format!("mkdir -p lib local; echo lib > lib/file; cd local; cp /tmp/flake.nix .; {LOCK}"),
     )?;
     let printed = deploy(host, "./local")?;
     ensure!(
@@ -62,8 +63,7 @@ fn check_lock_mismatch(host: &Host) -> anyhow::Result<()> {
 fn unlocked_local_input(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake(&format!("path:{HOME}/lib"), "unlocked"), 0o644)?;
     owner_ok(host, "mkdir unlocked; cp /tmp/flake.nix unlocked/")?;
-    let printed = deploy(host, "./unlocked")?;
-    ensure!(printed.contains("hint: run `nix flake lock` to pin the inputs"), "{printed}");
+    expect_text(&deploy(host, "./unlocked")?, "hint: run `nix flake lock` to pin the inputs")?;
     check_matches_local_evaluation(host, &format!("{HOME}/unlocked"), "unlocked")
 }
 
@@ -78,6 +78,12 @@ fn serve(host: &Host) -> anyhow::Result<()> {
         .map(drop)
 }
 
+/// Creates the owner's flake `name`, whose input is a tarball of the server.
+fn lock_remote_flake(host: &Host, name: &str, tarball: &str) -> anyhow::Result<()> {
+    host.write("/tmp/flake.nix", flake(&format!("tarball+http://{SERVER}/{tarball}"), name), 0o644)?;
+    owner_ok(host, &format!("mkdir {name}; cd {name}; cp /tmp/flake.nix .; {LOCK}")).map(drop)
+}
+
 fn stop_serving(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "stop", "www.service"]).map(drop)
 }
@@ -85,11 +91,7 @@ fn stop_serving(host: &Host) -> anyhow::Result<()> {
 /// The input is only in the owner's store, so the builder must fetch it.
 fn remote_input(host: &Host) -> anyhow::Result<()> {
     serve(host)?;
-    host.write("/tmp/flake.nix", flake(&format!("tarball+http://{SERVER}/lib.tar.gz"), "remote"), 0o644)?;
-    owner_ok(
-        host,
-        "mkdir remote; cd remote; cp /tmp/flake.nix .; nix flake lock --store ~/.cache/blixard/store 2>/dev/null",
-    )?;
+    lock_remote_flake(host, "remote", "lib.tar.gz")?;
     let printed = deploy(host, "./remote")?;
     ensure!(printed.matches("uploading ").count() == 1, "expected only the flake to be uploaded:\n{printed}");
     ensure!(printed.contains("fetching 1 locked input\n"), "the builder did not fetch the input:\n{printed}");
@@ -105,11 +107,7 @@ fn remote_input(host: &Host) -> anyhow::Result<()> {
 fn unavailable_remote_input(host: &Host) -> anyhow::Result<()> {
     serve(host)?;
     host.shell("echo more >> /tmp/lib/lib/file; tar -C /tmp/lib -czf /srv/www/more.tar.gz lib")?;
-    host.write("/tmp/flake.nix", flake(&format!("tarball+http://{SERVER}/more.tar.gz"), "gone"), 0o644)?;
-    owner_ok(
-        host,
-        "mkdir gone; cd gone; cp /tmp/flake.nix .; nix flake lock --store ~/.cache/blixard/store 2>/dev/null",
-    )?;
+    lock_remote_flake(host, "gone", "more.tar.gz")?;
     stop_serving(host)?;
     // The owner could otherwise upload her own copy.
     owner_ok(host, "nix-store --store ~/.cache/blixard/store --gc --quiet; rm -rf ~/.cache/nix")?;

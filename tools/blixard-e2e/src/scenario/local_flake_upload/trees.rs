@@ -2,9 +2,12 @@
 
 use anyhow::ensure;
 
-use super::{Case, HOME, LIMIT, begin, check_matches_local_evaluation, deploy, deploy_log, owner_ok, runner};
+use super::{
+    Case, HOME, LIMIT, begin, check_matches_local_evaluation, deploy, deploy_log, owner_ok, single_vm_flake,
+};
+use crate::expect_texts;
 use crate::host::Host;
-use crate::wait::{self, Seen};
+use crate::wait;
 
 pub(super) const CASES: &[Case] = &[
     ("a clean git tree with a revision", clean_tree),
@@ -24,8 +27,7 @@ fn clean_tree(host: &Host) -> anyhow::Result<()> {
         test \"$(readlink ${self.sourceInfo}/link)\" = tools/run; test -L ${self.sourceInfo}/nowhere; \
         test ! -e ${self.sourceInfo}/module/file; test ! -e ${self.sourceInfo}/untracked";
     let words = r#""${self.rev} ${toString self.revCount} ${toString self.lastModified} ${self.narHash}""#;
-    let flake =
-        format!("{{ outputs = {{ self }}: {{ microvms.site = {}; }}; }}", runner("site", check, words));
+    let flake = single_vm_flake("site", check, words);
     host.write("/tmp/flake.nix", flake, 0o644)?;
     owner_ok(
         host,
@@ -54,16 +56,12 @@ fn dirty_tree(host: &Host) -> anyhow::Result<()> {
          echo changed >> tools/notes; echo new > added; git add added",
     )?;
     let flake = format!("{HOME}/infra/sub/vm");
-    let printed = deploy(host, &format!("'{flake}'"))?;
-    ensure!(printed.contains("uploading /nix/store/") && printed.contains("is dirty"), "{printed}");
+    expect_texts(&deploy(host, &format!("'{flake}'"))?, &["uploading /nix/store/", "is dirty"])?;
     check_matches_local_evaluation(host, &flake, "site")
 }
 
 fn plain_dir(host: &Host) -> anyhow::Result<()> {
-    let flake = format!(
-        "{{ outputs = {{ self }}: {{ microvms.plain = {}; }}; }}",
-        runner("plain", "test -s '${self}/ü b'; test -d ${self}/empty", "\"${self}\"")
-    );
+    let flake = single_vm_flake("plain", "test -s '${self}/ü b'; test -d ${self}/empty", "\"${self}\"");
     host.write("/tmp/flake.nix", flake, 0o644)?;
     owner_ok(host, "mkdir -p plain/empty; cd plain; cp /tmp/flake.nix .; echo x > 'ü b'")?;
     deploy(host, "./plain")?;
@@ -80,8 +78,7 @@ echo "$told"
 
 /// Runs as root, who shares the builder's store, so the requested source is already present when the upload starts.
 fn lazy_tree(host: &Host) -> anyhow::Result<()> {
-    let flake =
-        format!("{{ outputs = {{ self }}: {{ microvms.lazy = {}; }}; }}", runner("lazy", "", "\"${self}\""));
+    let flake = single_vm_flake("lazy", "", "\"${self}\"");
     host.write("/root/lazy/flake.nix", flake, 0o644)?;
     host.write("/root/lazy-nix/nix", LAZY_NIX, 0o755)?;
     let printed = host.shell("PATH=/root/lazy-nix:$PATH blixard deploy /root/lazy 2>&1")?;
@@ -91,10 +88,7 @@ fn lazy_tree(host: &Host) -> anyhow::Result<()> {
 
 /// Neither side may hold the source in memory.
 fn large_tree(host: &Host) -> anyhow::Result<()> {
-    let flake = format!(
-        "{{ outputs = {{ self }}: {{ microvms.large = {}; }}; }}",
-        runner("large", "test $(stat -c %s ${self}/data) = 209715200", "\"${self}\"")
-    );
+    let flake = single_vm_flake("large", "test $(stat -c %s ${self}/data) = 209715200", "\"${self}\"");
     host.write("/tmp/flake.nix", flake, 0o644)?;
     owner_ok(host, "mkdir large; cd large; cp /tmp/flake.nix .; head -c 209715200 /dev/urandom > data")?;
     let pid = host.main_pid("blixardd")?;
@@ -103,10 +97,9 @@ fn large_tree(host: &Host) -> anyhow::Result<()> {
     let before = daemon()?;
     begin(host, "blixard deploy ./large")?;
     let mut cli = 0;
-    let printed = wait::until("the deploy to end", LIMIT, || {
+    let printed = wait::for_text("exit ", LIMIT, || {
         cli = cli.max(host.memory_kib("$(pgrep --exact --newest blixard)", "VmHWM").unwrap_or(0));
-        let printed = deploy_log(host)?;
-        Ok(if printed.contains("exit ") { Seen::Done(printed) } else { Seen::Instead(printed) })
+        deploy_log(host)
     })?;
     ensure!(printed.contains("exit 0"), "{printed}");
     let growth = daemon()?.saturating_sub(before);

@@ -1,9 +1,8 @@
 //! A guest's queries, while its host has various name servers. All of them are mocks on the host's loopback.
 
-use anyhow::ensure;
-
 use super::IN_GUEST;
 use super::traffic::address_of;
+use crate::expect_text;
 use crate::host::Host;
 
 const MOCKS: [&str; 7] = [
@@ -31,9 +30,7 @@ pub(super) fn guest_resolves_what_its_host_does(host: &Host) -> anyhow::Result<(
     };
     let expect = |query: &str, expected: &str| {
         let output = host.shell(&format!("{IN_GUEST} dig +tries=1 +timeout=4 @10.213.0.1 {query}"))?;
-        let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        ensure!(output.contains(expected), "`dig {query}` lacks {expected:?}: {output}");
-        Ok(())
+        expect_text(&output.split_whitespace().collect::<Vec<_>>().join(" "), expected)
     };
 
     for servers in [

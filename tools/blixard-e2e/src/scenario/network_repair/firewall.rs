@@ -3,6 +3,7 @@
 use anyhow::ensure;
 
 use super::{Nodes, deploy, fetch};
+use crate::expect_text;
 use crate::host::Host;
 
 /// The rule names the guests' links and has no policy, so only a packet shows what it does.
@@ -59,11 +60,7 @@ pub(super) fn blocked_interface_is_a_problem(nodes: Nodes<'_>) -> anyhow::Result
          (123/udp, 443/tcp), and packets from VMs to blixard-wg: accept",
     )?;
     home.await_success("{ blixard doctor || true; } | grep 'failed  *network .*host0'")?;
-    let output = deploy(nodes)?;
-    ensure!(
-        output.contains(&format!("warning: {} has a network problem: the firewall", home.name())),
-        "{output}"
-    );
+    expect_text(&deploy(nodes)?, &format!("warning: {} has a network problem: the firewall", home.name()))?;
     // A firewall that admits only the real ports needs no exception for the probes.
     home.shell(
         "nft insert rule ip other c iifname 'bx*' oifname '{ host0, blixard-wg }' accept; \

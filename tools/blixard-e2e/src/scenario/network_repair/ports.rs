@@ -4,6 +4,7 @@ use anyhow::{Context as _, ensure};
 
 use super::traffic::address_of;
 use super::{IN_GUEST, Nodes, deploy, fetch};
+use crate::expect_text;
 
 /// Sends a datagram of one long-lived flow, and prints the reply.
 fn exchange(address: &str, port: u16) -> String {
@@ -29,8 +30,7 @@ pub(super) fn listener_takes_only_its_address(nodes: Nodes<'_>) -> anyhow::Resul
     for command in ["status", "events"] {
         home.await_success(&format!("blixard {command} | grep -w {} | grep '{conflict}'", other.name()))?;
     }
-    let printed = deploy(nodes)?;
-    ensure!(printed.contains(&format!("warning: {}: {conflict}", other.name())), "{printed}");
+    expect_text(&deploy(nodes)?, &format!("warning: {}: {conflict}", other.name()))?;
     other.shell("systemctl stop listener")?;
     home.await_success("blixard events | grep port-conflict-ended; ! blixard status | grep conflict")?;
 

@@ -26,10 +26,7 @@ fn linter(name: &str, workspace: &Workspace) -> anyhow::Result<String> {
     let pinned = workspace.target().join("linters/bin").join(name).display().to_string();
     let found = [pinned, name.to_owned()].into_iter().find(|path| process::run(&[path, "--version"]).is_ok());
     found.ok_or_else(|| {
-        skipped(&format!("{name} is not installed; put it on the PATH or run .ci/install-linters"))
+        let reason = format!("{name} is not installed; put it on the PATH or run .ci/install-linters");
+        Skipped(format!("the evaluations passed, but the test scripts are not type-checked: {reason}")).into()
     })
-}
-
-fn skipped(reason: &str) -> anyhow::Error {
-    Skipped(format!("the evaluations passed, but the test scripts are not type-checked: {reason}")).into()
 }

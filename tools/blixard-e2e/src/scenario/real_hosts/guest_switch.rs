@@ -17,8 +17,7 @@ impl Context {
     /// Boots the member `host` of a set of the harness, and passes the member `flake` to the step `prepare` in `dir`.
     pub fn host_with_flake(&mut self, set: &str, dir: &str) -> anyhow::Result<&Host> {
         let systems = self.build_nixos(&[set])?;
-        let host = self.nixos_cluster(&systems, &[&format!("{set}.host")])?.host(0)?;
-        systems.load_build_inputs(host)?;
+        let host = self.nixos_host(&systems, &format!("{set}.host"))?;
         steps::run(host, dir, &format!("prepare {}", systems.path(&format!("{set}.flake"))?))?;
         Ok(host)
     }

@@ -40,11 +40,10 @@ fn serves(client: &Host, machine: EmulatedHost<'_>) -> anyhow::Result<()> {
     let acked = guest.keep_writing()?;
     client.shell("blixard snapshot create qemu busy")?;
     guest.stop_cleanly()?;
-    let count = |volume| {
+    for volume in ["first", "second"] {
         client.shell(&format!("blixard volume export qemu:{volume} --snapshot busy {volume}.img"))?;
-        ledger::records(client, &format!("/root/{volume}.img"))
-    };
-    ledger::check_instant([count("first")?, count("second")?], acked)?;
+    }
+    ledger::check_images(client, "/root", acked)?;
     machine.shell("! journalctl | grep 'run.service: Scheduled restart'").map(drop)
 }
 
@@ -93,8 +92,7 @@ pub(crate) fn moves(context: &mut Context) -> anyhow::Result<()> {
     server.shell(&format!("blixard node uncordon {}", first.name()))?;
     server.await_success("blixard vm move ledger --dry-run | grep 'the CPUs differ'")?;
     one.explain(moves_live(portable, one))?;
-    let refusal = server.run(&["blixard", "vm", "move", "newer", "--live"])?.refused()?;
-    ensure!(refusal.contains("lacks a feature"), "{refusal}");
+    server.run(&["blixard", "vm", "move", "newer", "--live"])?.refused_with("lacks a feature")?;
     newer.expect("grep -ow aes /proc/cpuinfo", "aes")
 }
 

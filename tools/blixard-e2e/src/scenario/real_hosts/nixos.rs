@@ -11,8 +11,7 @@ const PODMAN_STEPS: &str = "checks/harness/podman";
 pub(crate) fn adopt_microvm_nix(context: &mut Context) -> anyhow::Result<()> {
     Context::switch_program()?;
     let systems = context.build_nixos(&["adopt"])?;
-    let host = context.nixos_cluster(&systems, &["adopt.host"])?.host(0)?;
-    systems.load_build_inputs(host)?;
+    let host = context.nixos_host(&systems, "adopt.host")?;
     steps::run(host, "checks/harness/adopt", systems.path("adopt.files")?)
 }
 
@@ -28,8 +27,7 @@ pub(crate) fn nixos_switch(context: &mut Context) -> anyhow::Result<()> {
     Context::switch_program()?;
     let systems = context.build_nixos(&["switch"])?;
     let script = context.workspace.root().join("checks/harness/switch/steps.sh");
-    let host = context.nixos_cluster(&systems, &["switch.host"])?.host(0)?;
-    systems.load_build_inputs(host)?;
+    let host = context.nixos_host(&systems, "switch.host")?;
     host.copy_in(&script, "/root/steps.sh", 0o644)?;
     host.run_within(Duration::from_mins(20), &["bash", "steps.sh", systems.path("switch.inputs")?], &[])?
         .ok()

@@ -14,10 +14,7 @@ const SOCKET: &str = "/run/blixard/blixardd.sock";
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, [emulator, client]) = (context.binaries()?, &hosts_with_flake(context)?);
     // The guest is built before the host is emulated.
-    emulator.install_blixard_with(
-        &binaries,
-        &format!("[host]\nstate_dir = \"{STATE_DIR}\"\n[node]\nname = \"n1\"\n"),
-    )?;
+    emulator.install_single_node(&binaries, &format!("[host]\nstate_dir = \"{STATE_DIR}\"\n"))?;
     emulator.shell(&format!(
         "echo password | blixard secret set restic; blixard cluster apply {FLAKE}
         blixard deploy --no-wait {FLAKE}#protected; systemctl stop blixardd; mkdir -p {STATE_DIR}; nft flush ruleset"

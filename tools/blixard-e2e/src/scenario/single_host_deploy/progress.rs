@@ -5,6 +5,7 @@ use anyhow::ensure;
 use crate::host::Host;
 use crate::runners::{self, Runner};
 use crate::scenario::guest::Guest;
+use crate::{expect_text, expect_texts};
 
 const QUICK: Runner<'static> = Runner::sleeper("quick");
 /// Does not become healthy during the scenario.
@@ -46,17 +47,13 @@ fn no_wait_returns_before_vms_are_healthy(host: &Host) -> anyhow::Result<()> {
     let printed = time_out(host, flake)?;
     ensure!(printed.contains("using the cached evaluation"), "--no-wait disconnected too early: {printed}");
     let error = "was committed, but 1 of 2 VMs is not healthy yet\n  default/slow: running on";
-    ensure!(printed.contains(error), "{printed}");
-    Ok(())
+    expect_text(&printed, error)
 }
 
 fn no_wait_prunes(host: &Host) -> anyhow::Result<()> {
     let flake = runners::write(host, &[QUICK])?;
     let printed = host.shell(&format!("blixard deploy {flake} --no-wait --prune 2>&1"))?;
-    ensure!(
-        printed.contains("default/slow: removed from the flake") && printed.contains("volumes are kept"),
-        "{printed}"
-    );
+    expect_texts(&printed, &["default/slow: removed from the flake", "volumes are kept"])?;
     host.await_success("blixard vm show slow || code=$?; [ \"${code-}\" = 5 ]").map(drop)
 }
 

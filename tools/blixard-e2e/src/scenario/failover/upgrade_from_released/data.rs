@@ -5,7 +5,7 @@ use anyhow::{Context as _, ensure};
 
 use super::OLD_CLI;
 use super::features::POLICY;
-use crate::forge::{Forge, set_secret};
+use crate::forge::Forge;
 use crate::host::Host;
 use crate::release::{Release, version_11};
 use crate::runners::Runner;
@@ -22,7 +22,7 @@ const PAGE: &str = "curl -fsS --max-time 5 --cacert /root/shop.crt https://shop.
 
 /// Uses each feature with the release. `first` is the node `n1`.
 pub(super) fn set_up(first: &Host, forge: Forge<'_>, release: &Release) -> anyhow::Result<()> {
-    set_secret(first, "key", &(forge.key("deploy_key")? + "\n"))?;
+    first.set_secret("admin/key", &(forge.key("deploy_key")? + "\n"))?;
     first.shell(
         "cd /root; echo password | blixard secret set restic
         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop \

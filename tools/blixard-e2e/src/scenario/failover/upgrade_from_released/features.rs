@@ -5,10 +5,10 @@ use serde_json::Value;
 
 use super::{OLD_CLI, old_cli_json};
 use crate::host::Host;
-use crate::ingress;
 use crate::runners::{self, Runner};
 use crate::scenario::failover::LIMIT;
 use crate::tap_guest::{self, PORT, Web};
+use crate::{expect_text, ingress};
 
 /// The VMs that must keep running.
 pub(super) const VMS: [&str; 3] = ["web-0", "web-1", "vault"];
@@ -19,18 +19,10 @@ pub(super) const POLICY: &str = r#"
   users.ci = { roles.shop = "deployer"; logins = [ "nobody" ]; };"#;
 const SECRET: &str = "correct horse";
 const WEB: Web<'_> = Web { version: "one", replicas: 2, boot_seconds: 0, update: "" };
-const VAULT: Runner<'_> = Runner {
-    name: "vault",
-    build: "",
-    script: "exec sleep infinity",
-    spec: r#"secrets = [ "db-password" ]; identity = { };"#,
-};
-const LEAP_DAY: Runner<'_> = Runner {
-    name: "leap-day",
-    build: "",
-    script: "echo leap-day-ran",
-    spec: r#"kind = "task"; schedule = { cron = "0 0 29 2 *"; timeZone = "Europe/Berlin"; };"#,
-};
+const VAULT: Runner<'_> =
+    Runner::sleeper("vault").with_spec(r#"secrets = [ "db-password" ]; identity = { };"#);
+const LEAP_DAY: Runner<'_> = Runner::new("leap-day", "echo leap-day-ran")
+    .with_spec(r#"kind = "task"; schedule = { cron = "0 0 29 2 *"; timeZone = "Europe/Berlin"; };"#);
 
 /// The records of these features, as the release reported them.
 pub(super) struct Features(Vec<Value>);
@@ -60,15 +52,13 @@ impl Features {
             "records changed when {} was upgraded:\n{before:#?}\n{now:#?}",
             upgraded.name()
         );
-        let printed = set_secret(upgraded)?;
-        ensure!(printed.contains("version 1; unchanged"), "{printed}");
+        expect_text(&set_secret(upgraded)?, "version 1; unchanged")?;
         await_page(upgraded, WEB)
     }
 
     /// Runs the release's task, and updates its replicas.
     pub(super) fn use_after_upgrade(host: &Host) -> anyhow::Result<()> {
-        let output = host.run_ok(&["blixard", "task", "run", LEAP_DAY.name])?;
-        ensure!(output.contains("leap-day-ran"), "{output}");
+        expect_text(&host.run_ok(&["blixard", "task", "run", LEAP_DAY.name])?, "leap-day-ran")?;
         let next = Web { version: "two", ..WEB };
         host.run_ok(&["blixard", "deploy", "--take-over", next.write(host)?])?;
         await_page(host, next)
