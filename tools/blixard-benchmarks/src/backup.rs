@@ -11,15 +11,13 @@ use std::os::unix::fs::FileExt as _;
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
 use blixard_e2e::ledger::{self, Ledger};
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use serde_json::{Value, json};
 
-use super::outcome::{Better, Limit, NO_LIMIT, Rounds, alternate};
+use super::outcome::{Better, Limit, NO_LIMIT, Ratio, Rounds, alternate};
 use super::writes::{Writes, refill, writes_during};
-use super::{Bench, Outcome};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "backup",
@@ -27,8 +25,6 @@ pub(crate) const BENCH: Bench = Bench {
     run,
 };
 
-/// Selects one round with the existing debug binaries.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const ROUNDS: u32 = 3;
 const BLOCK: u64 = 4096;
 /// The volume for backups has 1 GiB, with this much data. 1 % of its blocks change in each round.
@@ -38,16 +34,11 @@ const EXTENTS: u64 = 30_000;
 const RESTIC: &str = "env RESTIC_PASSWORD=bench restic --cache-dir /srv/cache --repo /srv/peer";
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    let (rounds, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
-        (1, Binaries::built(workspace)?, "backup, smoke test of debug builds")
-    } else {
-        step::build_release(workspace)?;
-        (ROUNDS, Binaries::released(workspace)?, BENCH.name)
-    };
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
+    let rounds = if testbed::is_smoke() { 1 } else { ROUNDS };
+    let binaries = testbed::binaries(workspace)?;
+    let test_cluster = testbed::start(workspace, 2)?;
     let (ext4, xfs) = (Ledger::on(test_cluster.host(0)?), Ledger::on(test_cluster.host(1)?));
-    let mut outcome = Outcome::new(name, rounds);
+    let mut outcome = Outcome::new(&testbed::title(BENCH.name), rounds);
 
     ledger::use_xfs(xfs.host)?;
     install(xfs.host, &binaries)?;
@@ -73,10 +64,7 @@ fn flake(host: &Host, size_mib: u64) -> anyhow::Result<&'static str> {
 
 fn install(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
     // The volumes are sparse, so they may exceed this machine's free space.
-    host.install_blixard_with(
-        binaries,
-        &format!("[node]\nname = \"{}\"\n[host]\ndisk_mib = 65536\n", host.name()),
-    )?;
+    host.install_single_node(binaries, "[host]\ndisk_mib = 65536\n")?;
     let flake = flake(host, 1025)?;
     host.shell(&format!(
         "echo bench | blixard secret set restic; blixard cluster apply {flake}; blixard deploy {flake}"
@@ -134,21 +122,14 @@ fn deltas(ledger: Ledger<'_>, file_system: &str, rounds: u32, outcome: &mut Outc
     let changed = f64::from(CHANGED_BLOCKS) * 4096.0 / 1e6;
     for (name, side, must, goal) in [("uploaded", 0, 1.3, 1.05), ("restic alone", 1, NO_LIMIT, NO_LIMIT)] {
         let pairs = bytes.iter().map(|pair| (if side == 0 { pair.0 } else { pair.1 }, changed)).collect();
-        outcome.add_rounds(&Rounds {
-            metric: &format!("{name} / changed, {file_system}"),
-            unit: "MB",
-            pairs,
-            must,
-            goal,
-        });
+        outcome.add_rounds(&format!("{name} / changed, {file_system}"), "MB", pairs, Ratio { must, goal });
     }
-    outcome.add_rounds(&Rounds {
-        metric: &format!("CPU / restic alone, {file_system}"),
-        unit: "s",
-        pairs: cpu,
-        must: 0.3,
-        goal: 0.1,
-    });
+    outcome.add_rounds(
+        &format!("CPU / restic alone, {file_system}"),
+        "s",
+        cpu,
+        Ratio { must: 0.3, goal: 0.1 },
+    );
     Ok(())
 }
 
@@ -174,13 +155,7 @@ fn fragmented(ledger: Ledger<'_>, rounds: u32, outcome: &mut Outcome) -> anyhow:
         ledger.host.shell("rm /var/lib/blixard/clone; sync; sleep 2").map(|_| writes)
     };
     let pairs = gaps(&alternate(rounds, || snapshot(ledger), reflink)?);
-    outcome.add_rounds(&Rounds {
-        metric: "stall / one reflink, fragmented",
-        unit: "ms",
-        pairs,
-        must: 0.2,
-        goal: 0.05,
-    });
+    outcome.add_rounds("stall / one reflink, fragmented", "ms", pairs, Ratio { must: 0.2, goal: 0.05 });
     Ok(())
 }
 
@@ -195,13 +170,7 @@ fn without_reflinks(ledger: Ledger<'_>, rounds: u32, outcome: &mut Outcome) -> a
     };
     let pairs = gaps(&alternate(rounds, large, || refill(ledger, 64).and_then(|()| snapshot(ledger)))?);
     step::say(&format!("writes per second: {rates:.1?}"));
-    outcome.add_rounds(&Rounds {
-        metric: "stall, 1 GiB / 64 MiB on ext4",
-        unit: "ms",
-        pairs,
-        must: 2.0,
-        goal: 1.2,
-    });
+    outcome.add_rounds("stall, 1 GiB / 64 MiB on ext4", "ms", pairs, Ratio { must: 2.0, goal: 1.2 });
     outcome.add_figures(
         &Rounds { metric: "writes in a copy / idle", unit: "/s", pairs: rates, must: 0.5, goal: 0.8 },
         Better::Higher,

@@ -9,7 +9,7 @@ use blixard_e2e::image::Image;
 use blixard_e2e::scenario::Context;
 use blixard_e2e::step;
 
-use super::outcome::Rounds;
+use super::outcome::Ratio;
 use super::{Bench, Outcome};
 
 pub(crate) const BENCH: Bench = Bench {
@@ -36,23 +36,11 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
 
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let pairs = rounds.iter().map(|[plain, default, _]| (default.seconds, plain.seconds)).collect();
-    outcome.add_rounds(&Rounds {
-        metric: "start to first page, default",
-        unit: "s",
-        pairs,
-        must: 1.05,
-        goal: 0.9,
-    });
+    outcome.add_rounds("start to first page, default", "s", pairs, Ratio { must: 1.05, goal: 0.9 });
     let pairs = rounds.iter().map(|[plain, _, lean]| (lean.seconds, plain.seconds)).collect();
-    outcome.add_rounds(&Rounds {
-        metric: "start to first page, lean",
-        unit: "s",
-        pairs,
-        must: 0.75,
-        goal: 0.5,
-    });
+    outcome.add_rounds("start to first page, lean", "s", pairs, Ratio { must: 0.75, goal: 0.5 });
     let pairs = rounds.iter().map(|[plain, _, lean]| (lean.pss_mib, plain.pss_mib)).collect();
-    outcome.add_rounds(&Rounds { metric: "PSS after 60 s, lean", unit: "MiB", pairs, must: 1.0, goal: 0.6 });
+    outcome.add_rounds("PSS after 60 s, lean", "MiB", pairs, Ratio { must: 1.0, goal: 0.6 });
     Ok(outcome)
 }
 

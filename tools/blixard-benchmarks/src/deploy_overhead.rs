@@ -11,14 +11,12 @@ use std::time::Duration;
 use blixard_e2e::Workspace;
 use blixard_e2e::fixture::{self, Fixture};
 use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::wait::{self, Seen};
 
 use super::on_host::{self, timed};
-use super::outcome::{Better, Limit, Rounds};
-use super::{Bench, Outcome};
+use super::outcome::{Better, Limit, Ratio};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "deploy-overhead",
@@ -74,8 +72,7 @@ struct Round {
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release(workspace)?;
     step::say("profile: release (as shipped); VMs: health.activeForMs = 0");
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
+    let test_cluster = testbed::start(workspace, 1)?;
     let outcome = measure(test_cluster.host(0)?, &Binaries::released(workspace)?);
     outcome.and_then(|outcome| test_cluster.end().map(|()| outcome))
 }
@@ -100,20 +97,13 @@ fn measure(host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
     host.shell("curl -fsS 127.0.0.1:9440/metrics; curl -sS 127.0.0.1:7480; sleep 3")?;
     let memory = resident_megabytes(host)?;
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
-    let seconds = |metric, pairs, must, goal| Rounds { metric, unit: "s", pairs, must, goal };
-    outcome.add_rounds(&seconds("deploy of 20 new VMs", firsts(&rounds), 1.5, 1.0));
-    outcome.add_rounds(&seconds("deploy of 20 unchanged VMs", repeats(&rounds), 0.5, 0.2));
+    let firsts = rounds.iter().map(|round| round.first).collect();
+    outcome.add_rounds("deploy of 20 new VMs", "s", firsts, Ratio { must: 1.5, goal: 1.0 });
+    let repeats = rounds.iter().map(|round| round.again).collect();
+    outcome.add_rounds("deploy of 20 unchanged VMs", "s", repeats, Ratio { must: 0.5, goal: 0.2 });
     let memory = Limit { metric: "RSS of the daemon, 20 VMs, idle", unit: "MB", ours: memory, must: 45.0 };
     outcome.add_aim(&memory, 30.0, Better::Lower);
     Ok(outcome)
-}
-
-fn firsts(rounds: &[Round]) -> Vec<(f64, f64)> {
-    rounds.iter().map(|round| round.first).collect()
-}
-
-fn repeats(rounds: &[Round]) -> Vec<(f64, f64)> {
-    rounds.iter().map(|round| round.again).collect()
 }
 
 /// Measures both sides, alternating which goes first, and cleans up afterwards.

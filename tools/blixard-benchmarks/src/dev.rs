@@ -9,7 +9,7 @@ use blixard_e2e::image::Image;
 use blixard_e2e::scenario::Context;
 use blixard_e2e::step;
 
-use super::outcome::Rounds;
+use super::outcome::{Ratio, alternate};
 use super::{Bench, Outcome};
 
 pub(crate) const BENCH: Bench = Bench {
@@ -28,21 +28,15 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let mut context = Context::with_release_agent(workspace, &Image::ready(workspace, &mut step::say)?);
     let host = context.laptop()?;
     run_step(&host, "bench_prepare")?;
-    let mut starts = Vec::new();
-    let mut edits = Vec::new();
-    for round in 0..ROUNDS {
-        let [ours, base] = SIDES;
-        let first = (round % 2 == 1).then(|| seconds(&host, base)).transpose()?;
-        let ours = seconds(&host, ours)?;
-        let base = first.map_or_else(|| seconds(&host, base), Ok)?;
-        starts.push((ours.0, base.0));
-        edits.push((ours.1, base.1));
-    }
+    let [ours, base] = SIDES;
+    let rounds = alternate(ROUNDS, || seconds(&host, ours), || seconds(&host, base))?;
+    let starts = rounds.iter().map(|(ours, base)| (ours.0, base.0)).collect();
+    let edits = rounds.iter().map(|(ours, base)| (ours.1, base.1)).collect();
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let rows =
         [("command to first page", starts, 1.3, 1.05), ("saved edit to changed page", edits, 1.1, 1.0)];
     for (metric, pairs, must, goal) in rows {
-        outcome.add_rounds(&Rounds { metric, unit: "s", pairs, must, goal });
+        outcome.add_rounds(metric, "s", pairs, Ratio { must, goal });
     }
     Ok(outcome)
 }

@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use blixard_e2e::checkouts::{self, DIR};
 use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::{Workspace, evaluation_is_checked};
 
-use super::outcome::Rounds;
-use super::{Bench, Outcome};
+use super::outcome::Ratio;
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench =
     Bench { name: "edit-loop", measures: "previews after an edit, compared with evaluating all guests", run };
@@ -48,8 +46,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     };
     let (nixpkgs, microvm) = (checkout("BLIXARD_NIXPKGS")?, checkout("BLIXARD_MICROVM_NIX")?);
     step::build_release(workspace)?;
-    let test_cluster =
-        TestCluster::start(workspace, &Image::ready(workspace, &mut step::say)?, 1, Lifetime::Attached)?;
+    let test_cluster = testbed::start(workspace, 1)?;
     let host = test_cluster.host(0)?;
     host.install_blixard_with(&Binaries::released(workspace)?, "[evaluation]\njobs = 2\n")?;
     step::step("copying and locking nixpkgs", || {
@@ -76,7 +73,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let mut add = |metric, must, goal, pair: fn(&(Cached, f64)) -> (f64, f64)| {
         let pairs: Vec<_> = rounds.iter().map(pair).collect();
         step::say(&format!("{metric}: {pairs:.1?}"));
-        outcome.add_rounds(&Rounds { metric, unit: "s", pairs, must, goal });
+        outcome.add_rounds(metric, "s", pairs, Ratio { must, goal });
     };
     add("edit of one guest / all", 0.25, 0.12, |(cached, all)| (cached.guest, *all));
     add("edit of a README / all", 0.1, 0.02, |(cached, all)| (cached.readme, *all));

@@ -10,7 +10,7 @@ use blixard_e2e::image::Image;
 use blixard_e2e::scenario::Context;
 use blixard_e2e::step;
 
-use super::outcome::{Rounds, alternate};
+use super::outcome::{Ratio, alternate};
 use super::{Bench, Outcome};
 
 pub(crate) const BENCH: Bench = Bench {
@@ -51,7 +51,7 @@ fn builds(host: &Host, outcome: &mut Outcome) -> anyhow::Result<()> {
         ("five guests, three generations", "MiB", (bytes / MIB, 3.0 * base_bytes / MIB), 0.25, 0.1),
     ];
     for (metric, unit, pair, must, goal) in rows {
-        outcome.add_rounds(&Rounds { metric, unit, pairs: vec![pair], must, goal });
+        outcome.add_rounds(metric, unit, vec![pair], Ratio { must, goal });
     }
     Ok(())
 }
@@ -64,15 +64,9 @@ fn updates(host: &Host, outcome: &mut Outcome) -> anyhow::Result<()> {
     let rounds =
         alternate(ROUNDS, || Ok([edit(ours)?[0], figures::<1>(host, "boot ours-web")?[0]]), || edit(base))?;
     let pairs = rounds.iter().map(|(ours, base)| (ours[0], base[0])).collect();
-    outcome.add_rounds(&Rounds {
-        metric: "deploy to the changed page",
-        unit: "s",
-        pairs,
-        must: 0.35,
-        goal: 0.1,
-    });
+    outcome.add_rounds("deploy to the changed page", "s", pairs, Ratio { must: 0.35, goal: 0.1 });
     let pairs = rounds.iter().map(|(ours, base)| (ours[1], base[1])).chain([first_boots]).collect();
-    outcome.add_rounds(&Rounds { metric: "CPU of a boot", unit: "s", pairs, must: 1.1, goal: 0.9 });
+    outcome.add_rounds("CPU of a boot", "s", pairs, Ratio { must: 1.1, goal: 0.9 });
     Ok(())
 }
 

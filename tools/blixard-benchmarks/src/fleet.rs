@@ -16,8 +16,8 @@ use blixard_e2e::step;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::wait::{self, Seen};
 
-use super::outcome::{Better, Limit, NO_LIMIT, Rounds, alternate};
-use super::{Bench, Outcome};
+use super::outcome::{Better, Limit, NO_LIMIT, Ratio, alternate};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "fleet",
@@ -27,8 +27,6 @@ pub(crate) const BENCH: Bench = Bench {
 
 /// Another size of the large cluster.
 const HOSTS_VARIABLE: &str = "BLIXARD_FLEET_HOSTS";
-/// Selects one round with the existing debug binaries.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const SMALL: usize = 10;
 /// Two cores do not carry many more.
 const LARGE: usize = 40;
@@ -57,12 +55,8 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     };
     let large = large.with_context(|| format!("{HOSTS_VARIABLE} must be a number above {SMALL}"))?;
     hosts::check_kernel_limits(large)?;
-    let (rounds, binaries) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
-        (1, Binaries::built(workspace)?)
-    } else {
-        step::build_release(workspace)?;
-        (ROUNDS, Binaries::released(workspace)?)
-    };
+    let rounds = if testbed::is_smoke() { 1 } else { ROUNDS };
+    let binaries = testbed::binaries(workspace)?;
     let image = Image::ready(workspace, &mut step::say)?;
     let measure = |count| {
         let test_cluster = TestCluster::start(workspace, &image, count, Lifetime::Attached)?;
@@ -78,7 +72,7 @@ fn judge(name: &str, rounds: u32, results: &[(Figures, Figures)]) -> Outcome {
     let mut outcome = Outcome::new(name, rounds);
     let mut compare = |metric, unit, must, goal, figure: fn(&Figures) -> f64| {
         let pairs = results.iter().map(|(large, small)| (figure(large), figure(small))).collect();
-        outcome.add_rounds(&Rounds { metric, unit, pairs, must, goal });
+        outcome.add_rounds(metric, unit, pairs, Ratio { must, goal });
     };
     compare("CPU time for each deployed VM", "ms", 2.0, 1.1, |figures| figures.deploy_cpu_ms_per_vm);
     compare("CPU time for each updated VM", "ms", NO_LIMIT, NO_LIMIT, |figures| figures.update_cpu_ms_per_vm);

@@ -4,14 +4,12 @@
 
 use anyhow::ensure;
 use blixard_e2e::Workspace;
-use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
+use blixard_e2e::host::Host;
 use blixard_e2e::ingress::{self, Client, Guest, Site, curl};
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
-use super::outcome::{Better, Limit, NO_LIMIT, Rounds, alternate};
-use super::{Bench, Outcome};
+use super::outcome::{Better, Limit, NO_LIMIT, Ratio, alternate};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "ingress",
@@ -20,8 +18,6 @@ pub(crate) const BENCH: Bench = Bench {
     run,
 };
 
-/// Selects one failover with the existing debug binaries. HAProxy's CPU time does not depend on those.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const CPU_ROUNDS: u32 = 7;
 const FAILOVERS: u32 = 3;
 const REQUESTS: u32 = 20_000;
@@ -34,19 +30,12 @@ until probe "$@" || [ $SECONDS -gt 100 ]; do sleep 0.05; done
 awk "BEGIN { print $EPOCHREALTIME - $last }""#;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    let is_smoke = std::env::var_os(SMOKE_VARIABLE).is_some();
-    let (binaries, name) = if is_smoke {
-        (Binaries::built(workspace)?, "ingress, smoke test of debug builds")
-    } else {
-        step::build_release(workspace)?;
-        (Binaries::released(workspace)?, BENCH.name)
-    };
-    let failovers = if is_smoke { 1 } else { FAILOVERS };
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
+    let binaries = testbed::binaries(workspace)?;
+    let failovers = if testbed::is_smoke() { 1 } else { FAILOVERS };
+    let test_cluster = testbed::start(workspace, 4)?;
     let site = Site::install(test_cluster.hosts(), &binaries)?;
     let [first, ..] = site.nodes;
-    let mut outcome = Outcome::new(name, CPU_ROUNDS);
+    let mut outcome = Outcome::new(&testbed::title(BENCH.name), CPU_ROUNDS);
 
     let acme = site.start_authority(first.address())?;
     first.write(
@@ -94,13 +83,7 @@ fn cpu(site: Site<'_>, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()>
     let guarded = r#"domains = [ "guarded.bench.test" ]; auth = { vm = "load"; path = "/"; headers = [ "Content-Type" ]; };"#;
     ingress::deploy(first, &[&load(one), &Guest::new("guarded", guarded).on(&[first])])?;
     let pairs = alternate(rounds, || ours("guarded"), || ours("d499"))?;
-    outcome.add_rounds(&Rounds {
-        metric: "CPU per request with a sign-in",
-        unit: "µs",
-        pairs,
-        must: 4.0,
-        goal: 2.0,
-    });
+    outcome.add_rounds("CPU per request with a sign-in", "µs", pairs, Ratio { must: 4.0, goal: 2.0 });
 
     let backend = first
         .shell("blixard vm delete --yes guarded >&2; dig +short -p 7453 @127.0.0.1 load.default.internal")?;
@@ -123,13 +106,7 @@ fn cpu(site: Site<'_>, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()>
             || ours("d499"),
             || micros(site, "minimal", "https://d499.bench.test:8443/p499/a"),
         )?;
-        outcome.add_rounds(&Rounds {
-            metric: &format!("CPU per request, {name}"),
-            unit: "µs",
-            pairs,
-            must,
-            goal,
-        });
+        outcome.add_rounds(&format!("CPU per request, {name}"), "µs", pairs, Ratio { must, goal });
     }
     first.shell("systemctl stop minimal; blixard vm delete --yes load").map(drop)
 }
@@ -211,12 +188,6 @@ fn failover(site: Site<'_>, rounds: u32, outcome: &mut Outcome) -> anyhow::Resul
     }
     let [ours, peer] = seconds;
     let pairs = ours.into_iter().zip(peer).collect();
-    outcome.add_rounds(&Rounds {
-        metric: "outage of a URL in a failover",
-        unit: "s",
-        pairs,
-        must: 1.2,
-        goal: 1.0,
-    });
+    outcome.add_rounds("outage of a URL in a failover", "s", pairs, Ratio { must: 1.2, goal: 1.0 });
     Ok(())
 }

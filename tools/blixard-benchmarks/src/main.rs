@@ -25,6 +25,7 @@ mod on_host;
 mod outcome;
 mod rollout;
 mod safe_update;
+mod testbed;
 mod update;
 mod vs_nomad;
 mod writes;

@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
-use blixard_e2e::host::{Binaries, Host};
+use blixard_e2e::host::Host;
 use blixard_e2e::image::Image;
 use blixard_e2e::ledger::{self, Ledger};
 use blixard_e2e::scenario::{Context, grow, time_failovers};
@@ -10,9 +10,9 @@ use blixard_e2e::step;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use serde_json::json;
 
-use super::outcome::{Better, Limit, NO_LIMIT, Rounds};
+use super::outcome::{Better, Limit, NO_LIMIT, Ratio, Rounds};
 use super::writes::{Writes, refill, writes_during};
-use super::{Bench, Outcome};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "move",
@@ -20,8 +20,6 @@ pub(crate) const BENCH: Bench = Bench {
     run,
 };
 
-/// Selects one round with the existing debug binaries.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const ROUNDS: u32 = 3;
 const SIZE_MIB: u64 = 1025;
 
@@ -44,12 +42,8 @@ struct Round {
 }
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    let (rounds, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
-        (1, Binaries::built(workspace)?, "move, smoke test of debug builds")
-    } else {
-        step::build_release(workspace)?;
-        (ROUNDS, Binaries::released(workspace)?, BENCH.name)
-    };
+    let rounds = if testbed::is_smoke() { 1 } else { ROUNDS };
+    let binaries = testbed::binaries(workspace)?;
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
     let (first, second) = (test_cluster.host(0)?, test_cluster.host(1)?);
@@ -62,12 +56,12 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let results = (0..rounds).map(round).collect::<anyhow::Result<Vec<_>>>()?;
     step::say(&format!("{results:.1?}"));
 
-    let mut outcome = Outcome::new(name, rounds);
+    let mut outcome = Outcome::new(&testbed::title(BENCH.name), rounds);
     let ours = f64::from(u32::try_from(mover.lost_records)?);
     outcome
         .add_limit(&Limit { metric: "acknowledged records lost", unit: "", ours, must: 0.0 }, Better::Lower);
     let mut add = |metric, unit, [must, goal]: [f64; 2], pair: fn(&Round) -> (f64, f64)| {
-        outcome.add_rounds(&Rounds { metric, unit, pairs: results.iter().map(pair).collect(), must, goal });
+        outcome.add_rounds(metric, unit, results.iter().map(pair).collect(), Ratio { must, goal });
     };
     add("gap, live / restart", "ms", [0.25, 0.05], |round| {
         (round.small.longest_gap_ms, round.restart.longest_gap_ms)
@@ -92,13 +86,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         let mut context = Context::released(workspace, &image);
         let pairs = step::step("failovers", || time_failovers(&mut context, rounds))?;
         step::say(&format!("{pairs:.1?}"));
-        outcome.add_rounds(&Rounds {
-            metric: "failover, RBD / no volume",
-            unit: "s",
-            pairs,
-            must: 1.4,
-            goal: 1.1,
-        });
+        outcome.add_rounds("failover, RBD / no volume", "s", pairs, Ratio { must: 1.4, goal: 1.1 });
         context.end_clusters()?;
     }
     Ok(outcome)

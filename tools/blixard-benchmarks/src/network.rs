@@ -7,21 +7,17 @@ mod throughput;
 mod unhealthy;
 
 use blixard_e2e::Workspace;
-use blixard_e2e::host::Binaries;
 use blixard_e2e::image::Image;
 use blixard_e2e::step;
 use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
-use super::{Bench, Outcome};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "network",
     measures: "guest throughput compared with a bridge and a bare tunnel; DNS and port removal",
     run,
 };
-
-/// Selects [`SMOKE`] and the existing debug binaries.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 
 /// How much is measured.
 struct Size {
@@ -34,14 +30,10 @@ const FULL: Size = Size { rounds: 12, failures: 4 };
 const SMOKE: Size = Size { rounds: 2, failures: 2 };
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    let (size, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
-        (SMOKE, Binaries::built(workspace)?, "network, smoke test of debug builds")
-    } else {
-        step::build_release(workspace)?;
-        (FULL, Binaries::released(workspace)?, BENCH.name)
-    };
+    let size = if testbed::is_smoke() { SMOKE } else { FULL };
+    let binaries = testbed::binaries(workspace)?;
     let image = Image::ready(workspace, &mut step::say)?;
-    let mut outcome = Outcome::new(name, size.rounds);
+    let mut outcome = Outcome::new(&testbed::title(BENCH.name), size.rounds);
 
     let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
     let [n1, n2, n3, n4] = test_cluster.hosts() else { anyhow::bail!("expected four hosts") };

@@ -34,6 +34,13 @@ pub(crate) struct Rounds<'a> {
     pub(crate) goal: f64,
 }
 
+/// The required and the target ratio to the peer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ratio {
+    pub(crate) must: f64,
+    pub(crate) goal: f64,
+}
+
 /// A value that has a fixed limit and no peer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limit<'a> {
@@ -71,8 +78,8 @@ impl Outcome {
     }
 
     /// Adds a comparison with the peer in which lower is better.
-    pub(crate) fn add_rounds(&mut self, rounds: &Rounds<'_>) {
-        self.add_figures(rounds, Better::Lower);
+    pub(crate) fn add_rounds(&mut self, metric: &str, unit: &str, pairs: Vec<(f64, f64)>, ratio: Ratio) {
+        self.add_figures(&Rounds { metric, unit, pairs, must: ratio.must, goal: ratio.goal }, Better::Lower);
     }
 
     /// Adds a comparison with the peer.
@@ -192,7 +199,7 @@ mod tests {
     fn outcome(pairs: &[(f64, f64)]) -> Outcome {
         let mut outcome = Outcome::new("copy", 5);
         let pairs = pairs.to_vec();
-        outcome.add_rounds(&Rounds { metric: "time", unit: "s", pairs, must: 1.25, goal: 1.0 });
+        outcome.add_rounds("time", "s", pairs, Ratio { must: 1.25, goal: 1.0 });
         outcome
     }
 

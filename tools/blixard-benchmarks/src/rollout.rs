@@ -6,24 +6,19 @@
 mod changes;
 
 use blixard_e2e::Workspace;
-use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
+use blixard_e2e::host::Host;
 use blixard_e2e::step;
 use blixard_e2e::tap_guest::{self, Client, Web};
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
 use super::on_host::timed;
-use super::outcome::{Better, Limit, NO_LIMIT, Rounds};
-use super::{Bench, Outcome};
+use super::outcome::{Better, Limit, NO_LIMIT, Ratio, alternate};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "rollout",
     measures: "rolling update of 3 replicas: failed requests and duration; surges; secrets; daemon restart under load; unchanged `plan` compared with `deploy`",
     run,
 };
-
-/// Selects one round with the existing debug binaries.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 
 const WEB: Web<'_> = Web { version: "first", replicas: 3, boot_seconds: 3, update: "" };
 /// The default of `update.minHealthyMs` for replicas.
@@ -36,23 +31,17 @@ const RESTARTS_PER_ROUND: u32 = 3;
 const AFTER_RESTART_SECONDS: u32 = 8;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    let (rounds, binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
-        (1, Binaries::built(workspace)?, "rollout, smoke test of debug builds")
-    } else {
-        step::build_release(workspace)?;
-        (ROUNDS, Binaries::released(workspace)?, BENCH.name)
-    };
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
+    let rounds = if testbed::is_smoke() { 1 } else { ROUNDS };
+    let binaries = testbed::binaries(workspace)?;
+    let test_cluster = testbed::start(workspace, 2)?;
     let host = test_cluster.host(0)?;
     // Each VM requests a core.
-    let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 16\n", host.name());
-    host.install_blixard_with(&binaries, &config)?;
+    host.install_single_node(&binaries, "[host]\ncpu_overcommit = 16\n")?;
     tap_guest::install(host)?;
     let flake = WEB.write(host)?;
     step::step("deploying the replicas", || host.run_ok(&["blixard", "deploy", flake]))?;
 
-    let mut outcome = Outcome::new(name, rounds);
+    let mut outcome = Outcome::new(&testbed::title(BENCH.name), rounds);
     let pairs = step::step("planning and deploying without changes", || plan_and_deploy(host, flake))?;
     step::step("updating the replicas", || updates(host, rounds, &mut outcome))?;
     step::step("restarting the daemon", || daemon_restarts(host, rounds, &mut outcome))?;
@@ -63,7 +52,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     })?;
     step::step("surging", || changes::surges(host, SURGE_ROUNDS.min(rounds * 3), &mut outcome))?;
     let metric = "unchanged plan / unchanged deploy";
-    outcome.add_rounds(&Rounds { metric, unit: "ms", pairs, must: 1.0, goal: 1.0 });
+    outcome.add_rounds(metric, "ms", pairs, Ratio { must: 1.0, goal: 1.0 });
     test_cluster.end()?;
     Ok(outcome)
 }
@@ -71,14 +60,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
 /// Milliseconds for `plan` and for `deploy`, which alternate in going first.
 fn plan_and_deploy(host: &Host, flake: &str) -> anyhow::Result<Vec<(f64, f64)>> {
     let milliseconds = |command| anyhow::Ok(timed(host, &["blixard", command, flake])? * 1000.0);
-    let round = |number: u32| {
-        if number.is_multiple_of(2) {
-            return Ok((milliseconds("plan")?, milliseconds("deploy")?));
-        }
-        let deploy = milliseconds("deploy")?;
-        Ok((milliseconds("plan")?, deploy))
-    };
-    (0..PLAN_ROUNDS).map(round).collect()
+    alternate(PLAN_ROUNDS, || milliseconds("plan"), || milliseconds("deploy"))
 }
 
 fn updates(host: &Host, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
@@ -105,7 +87,7 @@ fn updates(host: &Host, rounds: u32, outcome: &mut Outcome) -> anyhow::Result<()
         ("rollout / guest boots + minHealthy", guests_alone, NO_LIMIT, NO_LIMIT),
     ] {
         let pairs = durations.iter().map(|&duration| (duration, baseline)).collect();
-        outcome.add_rounds(&Rounds { metric, unit: "s", pairs, must, goal });
+        outcome.add_rounds(metric, "s", pairs, Ratio { must, goal });
     }
     Ok(())
 }

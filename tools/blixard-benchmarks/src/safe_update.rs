@@ -3,14 +3,12 @@
 use std::cell::Cell;
 
 use anyhow::bail;
-use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
+use blixard_e2e::host::Host;
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::{Workspace, steps};
 
-use super::outcome::{Better, Limit, Rounds, alternate};
-use super::{Bench, Outcome};
+use super::outcome::{Better, Limit, Ratio, alternate};
+use super::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "safe-update",
@@ -18,8 +16,6 @@ pub(crate) const BENCH: Bench = Bench {
     run,
 };
 
-/// Selects the existing debug binaries.
-const SMOKE_VARIABLE: &str = "BLIXARD_BENCH_SMOKE";
 const ROUNDS: u32 = 6;
 const DATA_GIB: u32 = 10;
 
@@ -30,14 +26,9 @@ struct Update {
 }
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
-    let (binaries, name) = if std::env::var_os(SMOKE_VARIABLE).is_some() {
-        (Binaries::built(workspace)?, "safe-update, with debug builds")
-    } else {
-        step::build_release(workspace)?;
-        (Binaries::released(workspace)?, BENCH.name)
-    };
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
+    let name = if testbed::is_smoke() { "safe-update, with debug builds" } else { BENCH.name };
+    let binaries = testbed::binaries(workspace)?;
+    let test_cluster = testbed::start(workspace, 1)?;
     let host = test_cluster.host(0)?;
     host.install_blixard(&binaries)?;
     steps::run(host, "checks/fixtures/safe-updates", &format!("prepare_large {DATA_GIB}"))?;
@@ -49,13 +40,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
 
     let mut outcome = Outcome::new(name, ROUNDS);
     let pairs = results.iter().map(|(default, without)| (default.seconds, without.seconds)).collect();
-    outcome.add_rounds(&Rounds {
-        metric: "update / without rollbackData",
-        unit: "s",
-        pairs,
-        must: 1.3,
-        goal: 1.05,
-    });
+    outcome.add_rounds("update / without rollbackData", "s", pairs, Ratio { must: 1.3, goal: 1.05 });
     let extra_bytes = results.iter().map(|(default, _)| default.extra_bytes).fold(0.0, f64::max);
     let ours = 100.0 * extra_bytes / (f64::from(DATA_GIB) * f64::from(1 << 30));
     outcome.add_limit(&Limit { metric: "extra space / data", unit: "%", ours, must: 2.0 }, Better::Lower);

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
 use blixard_e2e::host::Host;
-use blixard_e2e::image::Image;
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
+use blixard_e2e::test_cluster::TestCluster;
 use blixard_e2e::wait::{self, Seen};
 
-use crate::outcome::{Better, Limit, Rounds, alternate};
-use crate::{Bench, Outcome};
+use crate::outcome::{Better, Limit, Ratio, alternate};
+use crate::{Bench, Outcome, testbed};
 
 pub(crate) const BENCH: Bench = Bench {
     name: "update",
@@ -31,8 +30,7 @@ const IMAGE_MB_MIN: f64 = 500.0 * 1.048_576;
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release_programs(workspace, &["blixard-closure-lab"])?;
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 4, Lifetime::Attached)?;
+    let test_cluster = testbed::start(workspace, 4)?;
     let setup = step::step("building two images", || prepare(workspace, &test_cluster))?;
     let web = WebServer::start(setup.source, setup.address)?;
     let outcome = compare(&setup, test_cluster.hosts())?;
@@ -97,29 +95,11 @@ fn compare(setup: &Setup<'_>, hosts: &[Host]) -> anyhow::Result<Outcome> {
             memory = memory.max(ours.memory_mib);
         }
         step::say(&format!("{link}: seconds {times:.2?}, MB {bytes:.1?}"));
-        outcome.add_rounds(&Rounds {
-            metric: &format!("{link}: sent / image"),
-            unit: "MB",
-            pairs: bytes,
-            must: 0.05,
-            goal: 0.02,
-        });
-        outcome.add_rounds(&Rounds {
-            metric: &format!("{link}: time / nix copy"),
-            unit: "s",
-            pairs: times,
-            must,
-            goal,
-        });
+        outcome.add_rounds(&format!("{link}: sent / image"), "MB", bytes, Ratio { must: 0.05, goal: 0.02 });
+        outcome.add_rounds(&format!("{link}: time / nix copy"), "s", times, Ratio { must, goal });
     }
     let pairs = first_transfers(setup, hosts)?;
-    outcome.add_rounds(&Rounds {
-        metric: "three hosts: relayed / direct",
-        unit: "s",
-        pairs,
-        must: 0.5,
-        goal: 0.37,
-    });
+    outcome.add_rounds("three hosts: relayed / direct", "s", pairs, Ratio { must: 0.5, goal: 0.37 });
     for (metric, ours) in
         [("peak memory of the fetcher", memory), ("peak memory of the server", setup.serving_memory()?)]
     {

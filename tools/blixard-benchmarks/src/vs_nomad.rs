@@ -12,14 +12,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
 use blixard_e2e::host::{Binaries, Host};
-use blixard_e2e::image::Image;
 use blixard_e2e::runners::{self, Runner};
 use blixard_e2e::scenario::{Kind, await_ready, init, join_with};
 use blixard_e2e::step;
-use blixard_e2e::test_cluster::{Lifetime, TestCluster};
+use blixard_e2e::test_cluster::TestCluster;
 
-use super::outcome::{Better, Limit, NO_LIMIT, Rounds, alternate};
-use super::{Bench, Outcome};
+use super::outcome::{Better, Limit, NO_LIMIT, Ratio, alternate};
+use super::{Bench, Outcome, testbed};
 use processes::{Product, Services};
 
 pub(crate) const BENCH: Bench = Bench {
@@ -44,8 +43,7 @@ const BOTH: [Product; 2] = [Product::Blixard, Product::Nomad];
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let program = nomad::program(workspace)?;
     step::build_release(workspace)?;
-    let image = Image::ready(workspace, &mut step::say)?;
-    let test_cluster = TestCluster::start(workspace, &image, 3, Lifetime::Attached)?;
+    let test_cluster = testbed::start(workspace, 3)?;
     let hosts = test_cluster.hosts();
     form_cluster(hosts, &Binaries::released(workspace)?)?;
     nomad::form_cluster(hosts, &program)?;
@@ -54,7 +52,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let mut add = |metric, unit, pairs, must, goal| {
         step::say(&format!("{metric}: {pairs:.2?}"));
-        outcome.add_rounds(&Rounds { metric, unit, pairs, must, goal });
+        outcome.add_rounds(metric, unit, pairs, Ratio { must, goal });
     };
     add("start of 20 services", "s", starts(hosts)?, 0.9, 0.6);
     start_both(hosts)?;
@@ -75,8 +73,7 @@ fn write_flake(hosts: &[Host]) -> anyhow::Result<()> {
     let first = hosts.first().context("no hosts")?;
     let command = |index| format!("exec sleep {}", Product::Blixard.arguments(index).join(" "));
     let services: Vec<_> = (0..SERVICES).map(|index| (format!("service-{index}"), command(index))).collect();
-    let runners: Vec<_> =
-        services.iter().map(|(name, script)| Runner { script, ..Runner::sleeper(name) }).collect();
+    let runners: Vec<_> = services.iter().map(|(name, script)| Runner::new(name, script)).collect();
     runners::write(first, &runners).map(drop)
 }
 

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{BLOCK, CHANGED_BLOCKS, DATA_MIB};
 use crate::Outcome;
-use crate::outcome::Rounds;
+use crate::outcome::{Better, Rounds};
 
 const DATA: f64 = 512.0;
 const CONTIGUOUS: u64 = 1;
@@ -104,7 +104,7 @@ pub(super) fn measure(writer: Ledger<'_>, rounds: u32, outcome: &mut Outcome) ->
         }
     }
     for row in &rows {
-        outcome.add_rounds(row);
+        outcome.add_figures(row, Better::Lower);
     }
     Ok(())
 }

@@ -4,8 +4,8 @@ use blixard_e2e::host::Host;
 use blixard_e2e::tap_guest::{self, BROKEN, Client, SURGE, serving, serving_secrets};
 
 use super::super::on_host::timed;
-use super::super::outcome::Rounds;
 use super::{Outcome, WEB, count_failures};
+use crate::outcome::Ratio;
 
 /// How long a replaced instance keeps running for the requests that it has.
 const GRACE_SECONDS: f64 = 2.5;
@@ -28,13 +28,7 @@ pub(super) fn surges(host: &Host, rounds: u32, outcome: &mut Outcome) -> anyhow:
         let update = timed(host, &["bash", "-ec", &format!("blixard deploy {flake}; {ONE_INSTANCE}")])?;
         pairs.push((update, restart + GRACE_SECONDS));
     }
-    outcome.add_rounds(&Rounds {
-        metric: "surge update / restart + grace",
-        unit: "s",
-        pairs,
-        must: 1.25,
-        goal: 1.0,
-    });
+    outcome.add_rounds("surge update / restart + grace", "s", pairs, Ratio { must: 1.25, goal: 1.0 });
 
     let client = Client::start(host)?;
     for round in 0..rounds {
