@@ -46,9 +46,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Time for the work from the last placement to finish.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
-/// The simulated cluster.
 #[derive(Args)]
-struct Cluster {
+pub(crate) struct Arguments {
     /// Directory for the log
     #[arg(long)]
     dir: PathBuf,
@@ -61,12 +60,6 @@ struct Cluster {
     /// Number of VMs
     #[arg(long)]
     vms: u64,
-}
-
-#[derive(Args)]
-pub(crate) struct Arguments {
-    #[command(flatten)]
-    cluster: Cluster,
     /// Measurement duration, in seconds
     #[arg(long, default_value_t = 20)]
     seconds: u32,
@@ -88,19 +81,16 @@ struct Figures {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let figures = lead(&arguments.cluster, async |server| measure(server, &arguments).await).await?;
+    let figures = lead(&arguments).await?;
     println!("{}", serde_json::to_string(&figures)?);
     Ok(())
 }
 
-/// Runs the leader until `work` has finished.
-async fn lead<T>(
-    cluster: &Cluster,
-    work: impl AsyncFnOnce(&Server) -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let listener = TcpListener::bind(cluster.listen).await.context("cannot listen for hosts")?;
+/// Runs the leader until the measurement has finished.
+async fn lead(arguments: &Arguments) -> anyhow::Result<Figures> {
+    let listener = TcpListener::bind(arguments.listen).await.context("cannot listen for hosts")?;
     let state_store = Arc::new(StateStore::default());
-    let mut options = RaftOptions::new(HERE, &cluster.dir);
+    let mut options = RaftOptions::new(HERE, &arguments.dir);
     options.place = Place::OwnThread;
     let node = RaftNode::open(options, state_store.clone()).await?;
     node.initialize_single().await?;
@@ -108,8 +98,8 @@ async fn lead<T>(
         tokio::time::sleep(PAUSE).await;
     }
     let (lease_manager, lease_requests) = LeaseManagerHandle::new();
-    let server = server(&node, state_store, lease_manager, &cluster.dir)?;
-    prepare(&server, cluster.hosts).await?;
+    let server = server(&node, state_store, lease_manager, &arguments.dir)?;
+    prepare(&server, arguments.hosts).await?;
     let made = services(&server, BuildsInFlight::default(), Arc::new(Outside));
     let host = tonic::service::interceptor::InterceptedService::new(made.host, named);
     let serving = tonic::transport::Server::builder()
@@ -125,7 +115,7 @@ async fn lead<T>(
             anyhow::bail!("the server stopped")
         }
         _ = duties.join_next() => anyhow::bail!("a leader task stopped"),
-        result = work(&server) => result,
+        result = measure(&server, arguments) => result,
     }
 }
 
@@ -167,11 +157,9 @@ fn server(
 }
 
 async fn prepare(server: &Server, hosts: u64) -> anyhow::Result<()> {
-    propose(
-        server,
-        Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
-    )
-    .await?;
+    let init =
+        Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest };
+    propose(server, init).await?;
     for number in HERE.0..FIRST_HOST + hosts {
         let role = if number == HERE.0 { Role::Server } else { Role::Host };
         let (node, name) = (NodeId(number), format!("n{number}").parse()?);
@@ -194,26 +182,16 @@ async fn await_hosts(server: &Server, hosts: u64) {
     until(server, attend).await;
 }
 
-/// Deploys `count` VMs, and waits until they are placed.
-async fn deploy(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
-    define(server, count, spec).await?;
-    until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
-    Ok(())
-}
-
-/// Defines `count` VMs, named `app-0` and so on.
-async fn define(server: &Server, count: u64, spec: &Definition) -> anyhow::Result<()> {
+/// Deploys `count` VMs, named `app-0` and so on, and waits until they are placed.
+async fn deploy(server: &Server, count: u64) -> anyhow::Result<()> {
     for first in (0..count).step_by(usize::try_from(PER_COMMAND)?) {
         let last = (first + PER_COMMAND).min(count);
-        let vms =
-            (first..last).map(|number| definition(number, spec.clone())).collect::<anyhow::Result<_>>()?;
-        let (deployment, source) = (DeploymentId([7; 16]), "git+https://example.org/machines".parse()?);
-        let take_over = TakeOver::Refuse;
+        let vms = (first..last).map(definition).collect::<anyhow::Result<_>>()?;
         let deploy = Deploy {
-            deployment,
-            source,
+            deployment: DeploymentId([7; 16]),
+            source: "git+https://example.org/machines".parse()?,
             named: None,
-            take_over,
+            take_over: TakeOver::Refuse,
             vms,
             builder: None,
             base_revision: None,
@@ -221,14 +199,15 @@ async fn define(server: &Server, count: u64, spec: &Definition) -> anyhow::Resul
         };
         propose(server, Command::Deploy(deploy)).await?;
     }
+    until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
     Ok(())
 }
 
 async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figures> {
-    await_hosts(server, arguments.cluster.hosts).await;
+    await_hosts(server, arguments.hosts).await;
     let (cpu_ms_without_vms, _) = measure_idle(server, arguments.seconds).await?;
     let begun = server.clock.wall().0;
-    deploy(server, arguments.cluster.vms, &Definition::minimal(1, 256)).await?;
+    deploy(server, arguments.vms).await?;
     let placing = (begun, server.clock.wall().0);
     let (cpu_ms, entries) = measure_idle(server, arguments.seconds).await?;
     Ok(Figures { cpu_ms, cpu_ms_without_vms, memory_mib: memory_mib()?, entries, placing })
@@ -249,12 +228,13 @@ async fn until(server: &Server, holds: impl Fn(&ClusterState) -> bool) {
     }
 }
 
-fn definition(number: u64, spec: Definition) -> anyhow::Result<VmDefinition> {
+fn definition(number: u64) -> anyhow::Result<VmDefinition> {
     let root: StorePath = format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-app-{number}").parse()?;
     let hash = Sha256Hash::of(root.to_string().as_bytes());
     let closure =
         ClosureRef { root: root.clone(), nar_hash: hash, closure_digest: hash, path_count: 1, nar_size: 1 };
     let vm = format!("app-{number}").parse()?;
+    let spec = Definition::minimal(1, 256);
     Ok(VmDefinition { vm, drv: root, system: "x86_64-linux".to_owned(), closure, spec })
 }
 

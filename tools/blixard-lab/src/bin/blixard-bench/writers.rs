@@ -34,9 +34,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(40);
 
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// The daemon's socket
-    #[arg(long, default_value = "/run/blixard/blixardd.sock")]
-    socket: PathBuf,
     /// Directory for the status and control files
     #[arg(long)]
     dir: PathBuf,
@@ -55,10 +52,10 @@ struct Seen {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let Arguments { socket, dir, toggle, vms } = arguments;
+    let Arguments { dir, toggle, vms } = arguments;
     fs::create_dir_all(&dir)?;
     let seen = Arc::new(Seen::default());
-    let channel = Endpoint::from_shared(format!("unix://{}", socket.display()))?.connect_lazy();
+    let channel = Endpoint::from_shared("unix:///run/blixard/blixardd.sock")?.connect_lazy();
     let mut writers = JoinSet::new();
     for vm in vms {
         let writer = Writer {

@@ -102,7 +102,10 @@ impl BlockService for Liar {
         let responses = self.honest.read(request).await?.into_inner().map_ok(move |response| {
             let mut data = response.data.to_vec();
             // A broken compressed frame would be noticed before the NAR hash is checked.
-            if let Some(byte) = data.first_mut().filter(|_| flips && !response.compressed) {
+            if flips
+                && !response.compressed
+                && let Some(byte) = data.first_mut()
+            {
                 *byte ^= 1;
             }
             BlockResponse { data: data.into(), ..response }

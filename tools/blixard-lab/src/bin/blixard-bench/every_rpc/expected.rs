@@ -104,30 +104,20 @@ fn automation() -> Vec<Case> {
         ..case(method, level, Scope::Unknown, &()).failing(Code::NotFound)
     };
     let control = v1::ControlGitopsRequest { name: name(), ..Default::default() }.encode_to_vec();
+    let get_gitops = v1::GetGitopsRequest { name: name(), ..Default::default() };
+    let sync_gitops = v1::SyncGitopsRequest { name: name(), ..Default::default() };
+    let test_receiver = v1::TestReceiverRequest { name: name() };
     vec![
         case("GitopsService/List", Level::Viewer, Scope::Cluster, &()),
-        unknown(
-            "GitopsService/Get",
-            Level::Viewer,
-            v1::GetGitopsRequest { name: name(), ..Default::default() }.encode_to_vec(),
-        ),
-        unknown(
-            "GitopsService/Sync",
-            Level::Deployer,
-            v1::SyncGitopsRequest { name: name(), ..Default::default() }.encode_to_vec(),
-        ),
+        unknown("GitopsService/Get", Level::Viewer, get_gitops.encode_to_vec()),
+        unknown("GitopsService/Sync", Level::Deployer, sync_gitops.encode_to_vec()),
         unknown("GitopsService/Pause", Level::Deployer, control.clone()),
         unknown("GitopsService/Resume", Level::Deployer, control),
         case("BuildService/List", Level::Viewer, Scope::Cluster, &()),
         unknown("BuildService/Log", Level::Operator, v1::BuildLogRequest { number: 999 }.encode_to_vec()),
         case("NotificationService/List", Level::Admin, Scope::Cluster, &()),
-        case(
-            "NotificationService/Test",
-            Level::Admin,
-            Scope::Cluster,
-            &v1::TestReceiverRequest { name: name() },
-        )
-        .failing(Code::NotFound),
+        case("NotificationService/Test", Level::Admin, Scope::Cluster, &test_receiver)
+            .failing(Code::NotFound),
     ]
 }
 
@@ -172,69 +162,40 @@ fn reads() -> Vec<Case> {
     use Level::{AnyToken, Viewer};
     use Scope::{Cluster, FilteredList, List, Object};
     let (tenant, vm) = (|| TENANT.to_owned(), || VM.to_owned());
+    let list_audit = v1::ListAuditRequest { tenant: tenant(), ..Default::default() };
+    let watch = v1::WatchRequest { after_revision: Some(0), known_only: true, ..Default::default() };
+    let list_requests = v1::ListRequestsRequest { domain: "a.test".to_owned(), ..Default::default() };
+    let renew_certificate = v1::RenewCertificateRequest { domain: "a.test".to_owned(), ..Default::default() };
+    let list_volumes = v1::ListVolumesRequest { tenant: tenant(), stale: true };
+    let list_secrets = v1::ListSecretsRequest { tenant: tenant(), stale: true };
+    let get_missing = v1::GetVmRequest { vm: "shop/missing".to_owned(), stale: false };
     vec![
         // A user's own refusals are in their audit log and name `shop`, so these two come before any such call.
         case("AuditService/List", Viewer, List, &()),
-        case(
-            "AuditService/List",
-            Viewer,
-            FilteredList,
-            &v1::ListAuditRequest { tenant: tenant(), ..Default::default() },
-        ),
+        case("AuditService/List", Viewer, FilteredList, &list_audit),
         case("AccessService/WhoAmI", AnyToken, List, &()),
         case("AccessService/ListTokens", AnyToken, List, &()),
         case("AccessService/ListTenants", Viewer, List, &()),
         case("AccessService/ListUsers", AnyToken, List, &()),
         case("ClusterService/Status", Viewer, Cluster, &()),
         case("ClusterService/ListNodes", Viewer, Cluster, &()),
-        case(
-            "ClusterService/Watch",
-            Viewer,
-            List,
-            &v1::WatchRequest { after_revision: Some(0), known_only: true, ..Default::default() },
-        ),
+        case("ClusterService/Watch", Viewer, List, &watch),
         case("NetworkService/Status", Viewer, Cluster, &()),
         case("NetworkService/Check", Viewer, Cluster, &()),
         case("NetworkService/ListDomains", Viewer, Cluster, &()),
-        case(
-            "NetworkService/ListRequests",
-            Level::Operator,
-            Scope::Unknown,
-            &v1::ListRequestsRequest { domain: "a.test".to_owned(), ..Default::default() },
-        )
-        .failing(Code::NotFound),
-        case(
-            "NetworkService/RenewCertificate",
-            Level::Deployer,
-            Scope::Unknown,
-            &v1::RenewCertificateRequest { domain: "a.test".to_owned(), ..Default::default() },
-        )
-        .failing(Code::NotFound),
+        case("NetworkService/ListRequests", Level::Operator, Scope::Unknown, &list_requests)
+            .failing(Code::NotFound),
+        case("NetworkService/RenewCertificate", Level::Deployer, Scope::Unknown, &renew_certificate)
+            .failing(Code::NotFound),
         case("VmService/List", Viewer, List, &()),
         case("VmService/List", Viewer, FilteredList, &v1::ListVmsRequest { tenant: tenant(), stale: true }),
         case("VolumeService/List", Viewer, List, &()),
-        case(
-            "VolumeService/List",
-            Viewer,
-            FilteredList,
-            &v1::ListVolumesRequest { tenant: tenant(), stale: true },
-        ),
+        case("VolumeService/List", Viewer, FilteredList, &list_volumes),
         case("SecretService/List", Viewer, List, &()),
-        case(
-            "SecretService/List",
-            Viewer,
-            FilteredList,
-            &v1::ListSecretsRequest { tenant: tenant(), stale: true },
-        ),
+        case("SecretService/List", Viewer, FilteredList, &list_secrets),
         case("VmService/Get", Viewer, Object, &v1::GetVmRequest { vm: vm(), stale: false }),
         case("VmService/Get", Viewer, Object, &v1::GetVmRequest { vm: vm(), stale: true }),
-        case(
-            "VmService/Get",
-            Viewer,
-            Object,
-            &v1::GetVmRequest { vm: "shop/missing".to_owned(), stale: false },
-        )
-        .failing(Code::NotFound),
+        case("VmService/Get", Viewer, Object, &get_missing).failing(Code::NotFound),
         case("VmService/Explain", Viewer, Object, &v1::ExplainVmRequest { vm: vm(), stale: false }),
         case("SecretService/HostKey", Viewer, Object, &v1::HostKeyRequest { vm: vm() }),
     ]
@@ -314,21 +275,20 @@ fn admin(objects: &Objects) -> Vec<Case> {
     let (policy, user) = (objects.policy.clone(), "shop-deployer".to_owned());
     let collect =
         v1::CollectGarbageRequest { dry_run: true, node: "missing".to_owned(), ..Default::default() };
+    let create_api_token = v1::CreateApiTokenRequest {
+        user,
+        ttl_ms: 60_000,
+        note: String::new(),
+        addresses: vec![super::ADDRESS.to_owned()],
+    };
+    let create_backup = v1::CreateBackupRequest { recipients: Vec::new(), unencrypted: true };
+    let enable_network = v1::EnableNetworkRequest { range: "?".to_owned(), ..Default::default() };
+    let rebalance = v1::RebalanceRequest { dry_run: true, max_parallel: 1, ..Default::default() };
+    let forget_volumes = v1::ForgetVolumesRequest { vm: VM.to_owned(), dry_run: true, ..Default::default() };
     vec![
         admin("AccessService/ApplyPolicy", &v1::ApplyPolicyRequest { policy, ..Default::default() }),
-        admin(
-            "AccessService/CreateToken",
-            &v1::CreateApiTokenRequest {
-                user,
-                ttl_ms: 60_000,
-                note: String::new(),
-                addresses: vec![super::ADDRESS.to_owned()],
-            },
-        ),
-        admin(
-            "BackupService/CreateBackup",
-            &v1::CreateBackupRequest { recipients: Vec::new(), unencrypted: true },
-        ),
+        admin("AccessService/CreateToken", &create_api_token),
+        admin("BackupService/CreateBackup", &create_backup),
         admin("ClusterService/Init", &()).failing(FailedPrecondition),
         admin("ClusterService/CreateToken", &()).failing(FailedPrecondition),
         admin("ClusterService/ListTokens", &()),
@@ -341,24 +301,13 @@ fn admin(objects: &Objects) -> Vec<Case> {
         admin("ClusterService/SetAdmission", &()).failing(InvalidArgument),
         admin("ClusterService/DeclareLost", &()).failing(NotFound),
         admin("ClusterService/SetFailover", &()),
-        admin(
-            "NetworkService/Enable",
-            &v1::EnableNetworkRequest { range: "?".to_owned(), ..Default::default() },
-        )
-        .failing(InvalidArgument),
-        admin(
-            "PlacementService/Rebalance",
-            &v1::RebalanceRequest { dry_run: true, max_parallel: 1, ..Default::default() },
-        ),
+        admin("NetworkService/Enable", &enable_network).failing(InvalidArgument),
+        admin("PlacementService/Rebalance", &rebalance),
         admin("PlacementService/SetPreemption", &()),
         admin("StoreService/CollectGarbage", &collect).failing(NotFound),
         admin("StoreService/CollectOwnGarbage", &collect).failing(NotFound),
         admin("VolumeImportService/Import", &()).failing(InvalidArgument),
-        admin(
-            "VolumeService/Forget",
-            &v1::ForgetVolumesRequest { vm: VM.to_owned(), dry_run: true, ..Default::default() },
-        )
-        .failing(FailedPrecondition),
+        admin("VolumeService/Forget", &forget_volumes).failing(FailedPrecondition),
     ]
 }
 
@@ -431,67 +380,31 @@ fn changes(objects: &Objects) -> Vec<Case> {
         ..Default::default()
     };
     let running = v1::Desired::Running.into();
+    let journal_query = v1::JournalQuery { vm: vm(), ..Default::default() };
+    let guest_journal = v1::GuestJournalRequest { vm: vm(), ..Default::default() };
+    let guest_input = v1::GuestInput { input: Some(guest_input::Input::Open(open)) };
+    let set_desired = v1::SetDesiredRequest { vm: vm(), desired: running, ..Default::default() };
+    let delete_secret = v1::DeleteSecretRequest { secret: secret(), ..Default::default() };
+    let delete_vm = v1::DeleteVmRequest { vm: vm(), wait_ms: WAIT_MS, ..Default::default() };
+    let delete_volume = v1::DeleteVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() };
+    let renew_api_token =
+        v1::RenewApiTokenRequest { id: objects.token.clone(), ttl_ms: 1, ..Default::default() };
+    let revoke_api_token = v1::RevokeApiTokenRequest { id: objects.token.clone() };
     vec![
         case("VmService/Logs", Operator, Object, &v1::LogsRequest { vm: vm(), ..Default::default() }),
-        case(
-            "GuestService/QueryJournal",
-            Operator,
-            Object,
-            &v1::JournalQuery { vm: vm(), ..Default::default() },
-        ),
-        case(
-            "GuestService/Journal",
-            Operator,
-            Object,
-            &v1::GuestJournalRequest { vm: vm(), ..Default::default() },
-        ),
-        case(
-            "GuestService/Session",
-            Deployer,
-            Object,
-            &v1::GuestInput { input: Some(guest_input::Input::Open(open)) },
-        ),
+        case("GuestService/QueryJournal", Operator, Object, &journal_query),
+        case("GuestService/Journal", Operator, Object, &guest_journal),
+        case("GuestService/Session", Deployer, Object, &guest_input),
         case("DeployService/Upload", Deployer, Cluster, &v1::UploadRequest { part: Some(offer) }),
         case("DeployService/Deploy", Deployer, Object, &deploy(true)),
         case("DeployService/Deploy", Deployer, Object, &deploy(false)),
-        case(
-            "VmService/SetDesired",
-            Operator,
-            Object,
-            &v1::SetDesiredRequest { vm: vm(), desired: running, ..Default::default() },
-        ),
+        case("VmService/SetDesired", Operator, Object, &set_desired),
         case("VmService/Restart", Operator, Object, &v1::RestartVmRequest { vm: vm(), ..Default::default() }),
-        case(
-            "SecretService/Delete",
-            Deployer,
-            Object,
-            &v1::DeleteSecretRequest { secret: secret(), ..Default::default() },
-        ),
-        case(
-            "VmService/Delete",
-            Deployer,
-            Object,
-            &v1::DeleteVmRequest { vm: vm(), wait_ms: WAIT_MS, ..Default::default() },
-        ),
-        case(
-            "VolumeService/Delete",
-            Deployer,
-            Object,
-            &v1::DeleteVolumeRequest { volume: VOLUME.to_owned(), ..Default::default() },
-        ),
+        case("SecretService/Delete", Deployer, Object, &delete_secret),
+        case("VmService/Delete", Deployer, Object, &delete_vm),
+        case("VolumeService/Delete", Deployer, Object, &delete_volume),
         // The policy allows no renewal.
-        case(
-            "AccessService/RenewToken",
-            AnyToken,
-            Token,
-            &v1::RenewApiTokenRequest { id: objects.token.clone(), ttl_ms: 1, ..Default::default() },
-        )
-        .failing(Code::FailedPrecondition),
-        case(
-            "AccessService/RevokeToken",
-            AnyToken,
-            Token,
-            &v1::RevokeApiTokenRequest { id: objects.token.clone() },
-        ),
+        case("AccessService/RenewToken", AnyToken, Token, &renew_api_token).failing(Code::FailedPrecondition),
+        case("AccessService/RevokeToken", AnyToken, Token, &revoke_api_token),
     ]
 }
