@@ -80,8 +80,8 @@ impl Devices for FakeDevices {
             state.given.retain(|_, owner| *owner != vm);
             state.given.extend(groups.iter().map(|&group| (group, vm.clone())));
             state.free.extend(devices);
-            let opened = groups.iter().map(ToString::to_string);
-            let opened = std::iter::once("vfio".to_owned()).filter(|_| !groups.is_empty()).chain(opened);
+            let container = (!groups.is_empty()).then(|| "vfio".to_owned());
+            let opened = container.into_iter().chain(groups.iter().map(ToString::to_string));
             Ok(opened.map(|name| format!("/dev/vfio/{name}")).collect())
         });
         nodes

@@ -8,19 +8,13 @@ use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogLines, Log
 use blixard_core::time::UnixMillis;
 use blixard_model::unit::RunUnitName;
 use futures_util::{StreamExt, stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeJournal {
-    state: Arc<Mutex<State>>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    consoles: BTreeMap<RunUnitName, Console>,
-    failure: Option<JournalError>,
+    consoles: Arc<Mutex<BTreeMap<RunUnitName, Console>>>,
 }
 
 #[derive(Debug, Default)]
@@ -38,8 +32,8 @@ impl FakeJournal {
 
     /// Appends a line to a unit's console.
     pub fn print(&self, unit: &RunUnitName, at: UnixMillis, text: &str) {
-        let mut state = self.state();
-        let console = state.consoles.entry(unit.clone()).or_default();
+        let mut consoles = self.consoles.lock();
+        let console = consoles.entry(unit.clone()).or_default();
         let line = LogLine { at, text: text.to_owned(), run_id: Some(format!("run-{}", console.restarts)) };
         console.followers.retain(|follower| follower.send(line.clone()).is_ok());
         console.lines.push(line);
@@ -47,27 +41,22 @@ impl FakeJournal {
 
     /// Gives the unit's next lines a new run ID.
     pub fn restart(&self, unit: &RunUnitName) {
-        self.state().consoles.entry(unit.clone()).or_default().restarts += 1;
-    }
-
-    /// Makes the next read fail.
-    pub fn fail_next(&self, reason: &str) {
-        self.state().failure = Some(JournalError { reason: reason.to_owned() });
+        self.consoles.lock().entry(unit.clone()).or_default().restarts += 1;
     }
 
     /// How many readers follow a unit's console.
     pub fn followers(&self, unit: &RunUnitName) -> usize {
-        let state = self.state();
-        let console = state.consoles.get(unit);
+        let consoles = self.consoles.lock();
+        let console = consoles.get(unit);
         console.map_or(0, |console| console.followers.iter().filter(|one| !one.is_closed()).count())
     }
+}
 
-    fn open(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError> {
-        let mut state = self.state();
-        if let Some(failure) = state.failure.take() {
-            return Err(failure);
-        }
-        let console = state.consoles.entry(unit).or_default();
+#[async_trait]
+impl Journal for FakeJournal {
+    async fn lines(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError> {
+        let mut consoles = self.consoles.lock();
+        let console = consoles.entry(unit).or_default();
         let tail = query.tail.map_or(usize::MAX, |lines| usize::try_from(lines).unwrap_or(usize::MAX));
         let first = console.lines.len().saturating_sub(tail);
         let recent = console.lines.iter().skip(first).filter(|line| Some(line.at) >= query.since);
@@ -83,17 +72,6 @@ impl FakeJournal {
             Some((Ok(line), lines))
         });
         Ok(Box::pin(printed.chain(coming)))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-}
-
-#[async_trait]
-impl Journal for FakeJournal {
-    async fn lines(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError> {
-        self.open(unit, query)
     }
 }
 
@@ -131,14 +109,5 @@ mod tests {
         assert_eq!(journal.followers(&unit()), 1);
         drop(lines);
         assert_eq!(journal.followers(&unit()), 0);
-    }
-
-    #[tokio::test]
-    async fn injected_failure_affects_one_read() {
-        let journal = printed();
-        journal.fail_next("because");
-        let query = LogQuery { tail: None, follow: false, since: None };
-        assert!(journal.lines(unit(), query).await.is_err());
-        assert_eq!(journal.lines(unit(), query).await.unwrap().count().await, 3);
     }
 }

@@ -10,8 +10,7 @@ use async_trait::async_trait;
 use blixard_core::ports::Clock;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_model::lease_watchdog::{LeaseName, Until};
-use blixard_model::unit::LEASE_UNIT;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Clones share state.
 #[derive(Clone)]
@@ -22,21 +21,8 @@ pub struct FakeWatchdog {
 
 #[derive(Default)]
 struct State {
-    mood: Mood,
     begun: u64,
     held: Option<(LeaseName, Until)>,
-}
-
-/// How the fake responds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Mood {
-    /// Confirms deadlines.
-    #[default]
-    Hears,
-    /// Never confirms, like a stopped process.
-    StandsStill,
-    /// The unit is not installed.
-    NotInstalled,
 }
 
 impl FakeWatchdog {
@@ -45,32 +31,22 @@ impl FakeWatchdog {
         Self { clock, state: Arc::default() }
     }
 
-    pub fn set_mood(&self, mood: Mood) {
-        self.state().mood = mood;
-    }
-
     /// Ends the current lease, as if the lease watchdog had died.
     pub fn kill(&self) {
-        self.state().held = None;
+        self.state.lock().held = None;
     }
 
     /// Returns the current lease and its deadline.
     pub fn held(&self) -> Option<(LeaseName, Until)> {
         let now = self.clock.boot().0;
-        self.state().held.clone().filter(|(_, until)| until.holds_at(now))
+        self.state.lock().held.clone().filter(|(_, until)| until.holds_at(now))
     }
+}
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
-    fn take(&self, order: Until) -> Result<LeaseName, WatchdogError> {
-        let (now, mut state) = (self.clock.boot().0, self.state());
-        match state.mood {
-            Mood::Hears => {}
-            Mood::StandsStill => return Err(WatchdogError::Unheard { until: order }),
-            Mood::NotInstalled => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
-        }
+#[async_trait]
+impl LeaseWatchdog for FakeWatchdog {
+    async fn hold(&self, order: Until) -> Result<LeaseName, WatchdogError> {
+        let (now, mut state) = (self.clock.boot().0, self.state.lock());
         // A deadline in the past is never confirmed.
         if !order.holds_at(now) {
             return Err(WatchdogError::Unheard { until: order });
@@ -87,17 +63,8 @@ impl FakeWatchdog {
     }
 }
 
-#[async_trait]
-impl LeaseWatchdog for FakeWatchdog {
-    async fn hold(&self, until: Until) -> Result<LeaseName, WatchdogError> {
-        self.take(until)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
-
     use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 
     use super::*;
@@ -155,16 +122,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_or_missing_watchdog_holds_no_lease() {
+    async fn killed_watchdog_begins_another_lease() {
         let watchdog = FakeWatchdog::new(paused());
-        watchdog.set_mood(Mood::NotInstalled);
-        let missing = watchdog.hold(Until::Endless).await;
-        assert_matches!(missing, Err(WatchdogError::NotInstalled { .. }));
-        watchdog.set_mood(Mood::StandsStill);
-        let unheard = watchdog.hold(Until::Endless).await;
-        assert_matches!(unheard, Err(WatchdogError::Unheard { .. }));
         assert_eq!(watchdog.held(), None);
-        watchdog.set_mood(Mood::Hears);
         let before = watchdog.hold(Until::Endless).await.unwrap();
         watchdog.kill();
         assert_ne!(watchdog.hold(Until::Endless).await.unwrap(), before);

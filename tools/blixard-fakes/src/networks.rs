@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use blixard_core::ports::taps::{NetworkError, Networks, Tap};
 use blixard_model::VmId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -33,11 +33,7 @@ impl FakeNetworks {
 
     /// Returns the existing taps by name.
     pub fn taps(&self) -> BTreeMap<String, (VmId, Tap)> {
-        self.state().taps.clone()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.lock().taps.clone()
     }
 }
 
@@ -62,7 +58,7 @@ impl State {
 #[async_trait]
 impl Networks for FakeNetworks {
     async fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> Result<(), NetworkError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         taps.iter().try_for_each(|tap| state.check(&vm, tap))?;
         state.taps.retain(|_, (owner, _)| *owner != vm);
         state.taps.extend(taps.into_iter().map(|tap| (tap.id.clone(), (vm.clone(), tap))));
@@ -70,7 +66,7 @@ impl Networks for FakeNetworks {
     }
 
     async fn remove(&self, vm: VmId) -> Result<(), NetworkError> {
-        self.state().taps.retain(|_, (owner, _)| *owner != vm);
+        self.state.lock().taps.retain(|_, (owner, _)| *owner != vm);
         Ok(())
     }
 
@@ -79,12 +75,12 @@ impl Networks for FakeNetworks {
     }
 
     async fn has_link(&self, name: String) -> Result<bool, NetworkError> {
-        let state = self.state();
+        let state = self.state.lock();
         Ok(state.foreign.contains(&name) || state.bridges.contains(&name))
     }
 
     async fn vms(&self) -> Result<BTreeSet<VmId>, NetworkError> {
-        Ok(self.state().taps.values().map(|(owner, _)| owner.clone()).collect())
+        Ok(self.state.lock().taps.values().map(|(owner, _)| owner.clone()).collect())
     }
 }
 

@@ -25,7 +25,7 @@ use blixard_core::ports::units::{
 use blixard_model::unit::RunUnitName;
 use blixard_model::{Epoch, GenerationNumber, VmId};
 use futures_util::stream;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -76,7 +76,6 @@ pub struct FakeUnits {
 struct State {
     units: BTreeMap<VmId, Unit>,
     programs: BTreeMap<String, FakeProgram>,
-    ignores_shutdown: BTreeMap<VmId, String>,
     failures: VecDeque<(Operation, UnitError)>,
     calls: Vec<UnitCall>,
     pids: u32,
@@ -102,46 +101,36 @@ impl FakeUnits {
 
     /// Sets how the program at `path` behaves from now on.
     pub fn program(&self, path: &str, does: FakeProgram) {
-        self.state().programs.insert(path.to_owned(), does);
-    }
-
-    /// Makes this VM's guest ignore shutdown requests.
-    pub fn never_shuts_down(&self, vm: &VmId, reason: &str) {
-        self.state().ignores_shutdown.insert(vm.clone(), reason.to_owned());
+        self.state.lock().programs.insert(path.to_owned(), does);
     }
 
     /// Adds an existing unit, as a restarted daemon would find it. The unit is never restarted.
     pub fn adopt(&self, unit: ObservedUnit) {
         let vm = unit.vm.clone();
         let adopted = Unit { restart: RestartPolicy::Never, seen: unit };
-        self.state().units.insert(vm.clone(), adopted);
+        self.state.lock().units.insert(vm.clone(), adopted);
         self.emit(UnitChange::Unit(vm));
     }
 
     /// Makes the VM's program exit with an error. The unit's restart policy then applies.
     pub fn exit(&self, vm: &VmId) {
-        self.state().exit(vm, &ended());
+        self.state.lock().exit(vm, &ended());
         self.emit(UnitChange::Unit(vm.clone()));
     }
 
     /// Makes the next operation of this kind fail without any effect. Failures are queued.
     pub fn fail_next(&self, operation: Operation, error: UnitError) {
-        self.state().failures.push_back((operation, error));
-    }
-
-    /// Notifies all subscribers that signals were lost.
-    pub fn lose_signals(&self) {
-        self.emit(UnitChange::Any);
+        self.state.lock().failures.push_back((operation, error));
     }
 
     /// Returns all mutating calls so far, oldest first, including failed ones.
     pub fn calls(&self) -> Vec<UnitCall> {
-        self.state().calls.clone()
+        self.state.lock().calls.clone()
     }
 
     /// Returns the VM's unit, if it is loaded.
     pub fn unit(&self, vm: &VmId) -> Option<ObservedUnit> {
-        self.state().units.get(vm).map(|unit| unit.seen.clone())
+        self.state.lock().units.get(vm).map(|unit| unit.seen.clone())
     }
 
     fn emit(&self, change: UnitChange) {
@@ -149,14 +138,10 @@ impl FakeUnits {
         let _ = self.changes.send(change);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn start_unit(&self, unit: &TransientUnit) -> Result<(), UnitError> {
         let vm = vm_of(&unit.name, "start")?;
         let result = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.calls.push(UnitCall::Start(Box::new(unit.clone())));
             state.injected(Operation::Start)?;
             state.start(&vm, unit)
@@ -168,7 +153,7 @@ impl FakeUnits {
     fn stop_unit(&self, unit: RunUnitName) -> Result<(), UnitError> {
         let vm = vm_of(&unit, "stop")?;
         let was_loaded = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.calls.push(UnitCall::Stop(unit));
             state.injected(Operation::Stop)?;
             state.units.remove(&vm).is_some()
@@ -182,26 +167,21 @@ impl FakeUnits {
     /// As with systemd, the restart policy restarts the program after the guest has shut down.
     fn ask(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
         let vm = vm_of(&order.run, "shutdown")?;
-        let asked = {
-            let mut state = self.state();
+        {
+            let mut state = self.state.lock();
             let runs = state.units.get(&vm).is_some_and(|unit| unit.seen.main_pid == Some(order.main_pid));
             state.calls.push(UnitCall::Shutdown(Box::new(order)));
             state.injected(Operation::Shutdown)?;
-            if let Some(reason) = state.ignores_shutdown.get(&vm).cloned().filter(|_| runs) {
-                ShutdownOutcome::Runs { reason }
-            } else {
-                if runs {
-                    state.exit(&vm, &UnitState::Completed);
-                }
-                ShutdownOutcome::Ended
+            if runs {
+                state.exit(&vm, &UnitState::Completed);
             }
-        };
+        }
         self.emit(UnitChange::Unit(vm));
-        Ok(asked)
+        Ok(ShutdownOutcome::Ended)
     }
 
     fn observe_units(&self) -> Result<Vec<ObservedUnit>, UnitError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.injected(Operation::Observe)?;
         Ok(state.units.values().map(|unit| unit.seen.clone()).collect())
     }

@@ -66,7 +66,7 @@ impl State {
                 continue;
             }
             let file = self.files.remove(&(vm.clone(), path.clone()));
-            if let Some(file) = file.filter(|_| !ephemeral) {
+            if !ephemeral && let Some(file) = file {
                 self.files.insert((vm.clone(), format!("{name}.life-{instance}")), file);
             }
             self.known.remove(&(vm.clone(), name));

@@ -70,7 +70,7 @@ impl Store {
             message: message.to_owned(),
             log_tail,
         };
-        let recipe = self.recipes.get(drv).filter(|_| self.has(drv)).cloned();
+        let recipe = if self.has(drv) { self.recipes.get(drv).cloned() } else { None };
         match recipe {
             None => Err(failed("the derivation is not in the store", Vec::new())),
             Some(Recipe::Fails { message, log_tail }) => Err(failed(&message, log_tail)),

@@ -87,10 +87,8 @@ async fn adopted_unit_is_observed_unchanged() {
         environment: BTreeMap::new(),
     };
     units.adopt(left.clone());
-    units.lose_signals();
     assert_eq!(units.observe().await.unwrap(), [left]);
     assert_eq!(changes.next().await, Some(UnitChange::Unit(vm())));
-    assert_eq!(changes.next().await, Some(UnitChange::Any));
 }
 
 #[tokio::test]
@@ -104,11 +102,11 @@ async fn lagging_subscriber_receives_any_change() {
 }
 
 #[tokio::test]
-async fn shutdown_ends_program_unless_guest_ignores_it() {
+async fn shutdown_ends_program() {
     let units = units();
     units.start(restarted(3)).await.unwrap();
     let before = units.unit(&vm()).unwrap();
-    let ask = || GracefulStop {
+    let order = GracefulStop {
         run: RunUnitName::of(&vm()),
         name: StopUnitName::of(&vm()),
         slice: "blixard-default.slice".to_owned(),
@@ -120,12 +118,6 @@ async fn shutdown_ends_program_unless_guest_ignores_it() {
         main_pid: before.main_pid.unwrap(),
         timeout_ms: 1000,
     };
-    units.never_shuts_down(&vm(), "no answer");
-    let ignores_shutdown = ShutdownOutcome::Runs { reason: "no answer".to_owned() };
-    assert_eq!(units.shutdown(ask()).await.unwrap(), ignores_shutdown);
-    assert_eq!(units.unit(&vm()).unwrap(), before);
-    let obedient = self::units();
-    obedient.start(restarted(3)).await.unwrap();
-    assert_eq!(obedient.shutdown(ask()).await.unwrap(), ShutdownOutcome::Ended);
-    assert_eq!(obedient.unit(&vm()).unwrap().restarts, 1, "the restart policy restarts the unit");
+    assert_eq!(units.shutdown(order).await.unwrap(), ShutdownOutcome::Ended);
+    assert_eq!(units.unit(&vm()).unwrap().restarts, 1, "the restart policy restarts the unit");
 }
