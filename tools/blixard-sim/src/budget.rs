@@ -39,9 +39,9 @@ pub(crate) fn adapt_spec(profile: &FaultProfile, vm: u64, spec: &mut Value) {
     } else {
         json!({ "maxParallel": MAX_PARALLEL, "canary": 1, "minHealthyMs": 300 })
     };
-    update.as_object_mut().into_iter().filter(|_| surges).for_each(|update| {
+    if surges && let Some(update) = update.as_object_mut() {
         update.insert("strategy".to_owned(), json!("surge"));
-    });
+    }
     let keys = [("replicas", json!(REPLICAS)), ("update", update), ("health", json!({ "activeForMs": 200 }))];
     spec.extend(keys.map(|(key, value)| (key.to_owned(), value)));
 }
@@ -64,7 +64,7 @@ impl BudgetCheck {
             let before = self.serving.remove(id);
             if state.is_offline(vm) || !vm.wanted() {
                 self.stopped.remove(id);
-            } else if let Some(generation) = serving(vm).filter(|_| !is_withdrawn) {
+            } else if !is_withdrawn && let Some(generation) = serving(vm) {
                 self.stopped.remove(id);
                 self.serving.insert(id.clone(), generation);
             } else if let Some(generation) = before {

@@ -28,9 +28,10 @@ pub(crate) async fn join(shared: &Shared, id: NodeId) {
     let channels = Channels::new(shared.net.clone(), id);
     let done = loop {
         tokio::time::sleep(rng.millis(200, 2000)).await;
-        let Some(token) = shared.workload.token().filter(|_| shared.phase() >= Phase::Chaos) else {
+        let Some(token) = shared.workload.token() else { continue };
+        if shared.phase() < Phase::Chaos {
             continue;
-        };
+        }
         let Some(server) = rng.pick(&shared.founders()) else { continue };
         let prepared = files
             .next_key()

@@ -137,9 +137,11 @@ async fn run_agent(shared: Shared, host: Host, stops: RestartLeaseRequests) {
 
 pub(crate) fn options(shared: &Shared, id: NodeId) -> RaftOptions {
     let mut options = RaftOptions::new(id, "/data");
-    options.peer = match server::address(id).filter(|_| shared.profile.program.hosts()) {
-        Some(address) => Peer { name: server::node_name(id), address: address.to_string() },
-        None => Peer { name: format!("node {id}"), address: format!("at {id}") },
+    options.peer = match server::address(id) {
+        Some(address) if shared.profile.program.hosts() => {
+            Peer { name: server::node_name(id), address: address.to_string() }
+        }
+        _ => Peer { name: format!("node {id}"), address: format!("at {id}") },
     };
     options.transport = shared.net.transport(id);
     options.files = shared.disk(id).files();

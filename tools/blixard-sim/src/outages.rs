@@ -65,7 +65,10 @@ pub(crate) async fn stop_on_request(
 
 /// Gives a VM's spec its volume or partition policy.
 pub(crate) fn adapt_spec(profile: &FaultProfile, vm: u64, spec: &mut Value) {
-    let Some(spec) = spec.as_object_mut().filter(|_| profile.has_planned_outages()) else { return };
+    if !profile.has_planned_outages() {
+        return;
+    }
+    let Some(spec) = spec.as_object_mut() else { return };
     if vm == REPLACED || profile.broken == Some(BrokenRule::ReplacesEveryVm) {
         spec.insert("placement".to_owned(), json!({ "onPartition": "replace" }));
     } else if vm == PINNED {

@@ -16,7 +16,10 @@ const IMAGE: &str = "data.img";
 
 /// VMs 1 to 3 can move live, and 2 to 4 have a volume.
 pub(crate) fn adapt_spec(profile: &FaultProfile, vm: u64, spec: &mut Value) {
-    let Some(spec) = spec.as_object_mut().filter(|_| profile.has_moves) else { return };
+    if !profile.has_moves {
+        return;
+    }
+    let Some(spec) = spec.as_object_mut() else { return };
     spec.insert("liveMigration".to_owned(), json!(vm <= 3));
     if vm >= 2 {
         spec.insert("volumes".to_owned(), json!([{ "name": "data", "image": IMAGE, "sizeMib": 16 }]));
@@ -30,8 +33,11 @@ pub(crate) struct Records(Arc<Mutex<BTreeMap<VmId, u64>>>);
 impl Records {
     /// Lets every executing guest write its next record.
     pub(crate) fn write(&self, shared: &Shared) {
+        if !shared.profile.has_moves {
+            return;
+        }
         let mut records = self.0.lock();
-        for (&node, machine) in shared.sim_machines.iter().filter(|_| shared.profile.has_moves) {
+        for (&node, machine) in &*shared.sim_machines {
             for vm in machine.running().into_iter().map(|run| run.vm) {
                 let Some(image) = machine.volumes().read(&vm, IMAGE) else { continue };
                 let (found, last) = (image.text.parse().unwrap_or(0), records.entry(vm.clone()).or_default());

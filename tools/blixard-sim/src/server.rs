@@ -232,9 +232,11 @@ pub(crate) async fn prepare(shared: Shared, server: Server) {
             commands.push(Command::Membership(MembershipCommand::SetAddress { node, address }));
         }
     }
-    let key = cluster_key().filter(|_| shared.profile.changes != Changes::Runners);
-    commands
-        .extend(key.map(|key| Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() })));
+    if shared.profile.changes != Changes::Runners
+        && let Some(key) = cluster_key()
+    {
+        commands.push(Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }));
+    }
     let proposer = server.proposer();
     for command in commands {
         while proposer.propose(proposer.fresh_request(), command.clone()).await.is_err() {

@@ -194,8 +194,8 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
 impl Workload {
     fn draw(&self) -> Option<UserRequest> {
         let (vm, node) = (1 + self.rng.below(VMS), self.rng.pick(&self.shared.remaining())?);
-        if let Some(leaving) =
-            self.leaving().filter(|_| self.shared.event_history.joined() == self.shared.profile.nodes)
+        if let Some(leaving) = self.leaving()
+            && self.shared.event_history.joined() == self.shared.profile.nodes
             && self.rng.chance(300)
         {
             return Some(if self.rng.chance(500) {
@@ -268,7 +268,7 @@ impl Workload {
     fn leaving(&self) -> Option<NodeId> {
         let servers = self.shared.founders();
         let which = usize::try_from(self.removal_seed % servers.len().max(1) as u64).ok()?;
-        servers.get(which).copied().filter(|_| self.shared.profile.spare > 0)
+        if self.shared.profile.spare > 0 { servers.get(which).copied() } else { None }
     }
 
     /// Retries until the request is accepted.

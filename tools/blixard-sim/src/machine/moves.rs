@@ -189,7 +189,7 @@ impl Source {
             return failure("the link is down");
         }
         let is_last = part.method.transfer_phases().last() == Some(&phase);
-        if let Some(epoch) = part.epoch.filter(|_| is_last) {
+        if is_last && let Some(epoch) = part.epoch {
             if !machine.running().iter().any(|run| (&run.vm, run.epoch) == (vm, epoch)) {
                 return failure("the hypervisor has exited");
             }
@@ -198,8 +198,10 @@ impl Source {
         if part.method == MoveMethod::Live && !matches!(target.halt_of(vm), Some((_, Halt::Reserved))) {
             return failure("the target's hypervisor does not wait");
         }
-        let is_mirrored = !is_last || machine.state().broken != Some(BrokenRule::SealsStaleCopy);
-        for image in self.job.order.volumes.values().filter(|_| is_mirrored) {
+        if is_last && machine.state().broken == Some(BrokenRule::SealsStaleCopy) {
+            return Ok(());
+        }
+        for image in self.job.order.volumes.values() {
             let [Some(source), Some(_)] = [machine, target].map(|host| host.volumes().read(vm, &image.image))
             else {
                 return failure("an image is missing");

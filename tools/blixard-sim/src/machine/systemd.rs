@@ -188,7 +188,7 @@ impl State {
         let mut start: BoxFuture<'static, _> = Box::pin(async move { units.start(unit).await });
         let started = start.as_mut().now_or_never();
         let runs = allowed && !matches!(started, Some(Err(_)));
-        if let Some(((vm, epoch), generation)) = run.filter(|_| runs) {
+        if runs && let Some(((vm, epoch), generation)) = run {
             if is_reserved {
                 self.halted.insert(vm, (Epoch(epoch), Halt::Reserved));
             } else {

@@ -17,8 +17,7 @@ impl Consensus for Unasked {
 
     async fn linearize(&self) -> Result<LogPosition, LinearizeError> {
         let raft_status = self.0.raft_status();
-        let believed = raft_status.applied.filter(|_| raft_status.leads());
-
+        let believed = if raft_status.leads() { raft_status.applied } else { None };
         believed.ok_or(LinearizeError::NotLeader { leader: raft_status.leader })
     }
 

@@ -11,16 +11,6 @@ const SERVER_SEEDS: u64 = 20;
 const HOST_SEEDS: u64 = 10;
 
 #[track_caller]
-fn assert_detected(rule: BrokenRule) {
-    assert_detected_in(FaultProfile::all_killed(), rule, SEEDS);
-}
-
-#[track_caller]
-fn assert_detected_in(profile: FaultProfile, rule: BrokenRule, seeds: u64) {
-    assert_detected_from(profile, rule, 1, seeds);
-}
-
-#[track_caller]
 fn assert_detected_from(profile: FaultProfile, rule: BrokenRule, first: u64, seeds: u64) {
     let (profile, last) = (profile.breaking(rule), first + seeds - 1);
     let shown = (first..=last).any(|seed| !run(&profile, seed).violations.is_empty());
@@ -29,22 +19,22 @@ fn assert_detected_from(profile: FaultProfile, rule: BrokenRule, first: u64, see
 
 #[test]
 fn acknowledging_before_sync_is_detected() {
-    assert_detected(BrokenRule::AcknowledgesBeforeSync);
+    assert_detected_from(FaultProfile::all_killed(), BrokenRule::AcknowledgesBeforeSync, 1, SEEDS);
 }
 
 #[test]
 fn forgetting_vote_across_restart_is_detected() {
-    assert_detected(BrokenRule::ForgetsItsVote);
+    assert_detected_from(FaultProfile::all_killed(), BrokenRule::ForgetsItsVote, 1, SEEDS);
 }
 
 #[test]
 fn forwarding_with_new_request_id_is_detected() {
-    assert_detected_in(FaultProfile::servers(), BrokenRule::ForwardsAsNewCalls, SERVER_SEEDS);
+    assert_detected_from(FaultProfile::servers(), BrokenRule::ForwardsAsNewCalls, 1, SERVER_SEEDS);
 }
 
 #[test]
 fn resuming_watch_too_late_is_detected() {
-    assert_detected_in(FaultProfile::servers(), BrokenRule::ResumesTooLate, SERVER_SEEDS);
+    assert_detected_from(FaultProfile::servers(), BrokenRule::ResumesTooLate, 1, SERVER_SEEDS);
 }
 
 #[test]

@@ -1,16 +1,10 @@
-//! One file per invariant, with fixed seeds. `cargo xtask sim` runs many more.
+//! Tests of the invariants, with fixed seeds. `cargo xtask sim` runs many more.
 
-mod acknowledged_writes;
-mod any_server;
 mod broken_rules;
 mod determinism;
-mod election_safety;
 mod hosts;
-mod linearizability;
-mod log_matching;
-mod membership;
 mod recovery;
-mod watches;
+mod servers;
 
 use std::ops::RangeInclusive;
 
