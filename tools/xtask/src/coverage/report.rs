@@ -37,8 +37,10 @@ impl Coverage {
         let mut coverage = Self::default();
         for (file, counts) in lcov.split("SF:").filter_map(|record| record.split_once('\n')) {
             let Ok(module) = Path::new(file.trim_end_matches(".rs")).strip_prefix(crates) else { continue };
-            let is_test = module.iter().any(|part| TEST_MODULES.iter().any(|name| part == *name));
-            let Some(name) = module.iter().next().filter(|_| !is_test) else { continue };
+            if module.iter().any(|part| TEST_MODULES.iter().any(|name| part == *name)) {
+                continue;
+            }
+            let Some(name) = module.iter().next() else { continue };
             let last = shipped_lines(&read(Path::new(file)));
             let counts = counts.lines().filter_map(|line| line.strip_prefix("DA:")?.split_once(','));
             for (_, count) in counts.filter(|(line, _)| line.parse().is_ok_and(|line: usize| line <= last)) {

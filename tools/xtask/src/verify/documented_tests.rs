@@ -4,13 +4,13 @@
 //! Each guarantee must also name a test that CI runs.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
+use blixard_e2e::artifacts::{self, Program};
 use blixard_e2e::scenario::{self, Tier};
-use serde::Deserialize;
 
 use crate::step;
 
@@ -21,25 +21,6 @@ struct TestBinary {
     package: String,
     target: String,
     tests: Vec<String>,
-}
-
-/// The part of cargo's JSON message about a compiled target that is used here.
-#[derive(Deserialize)]
-struct Artifact {
-    manifest_path: PathBuf,
-    executable: PathBuf,
-    target: Target,
-    profile: Profile,
-}
-
-#[derive(Deserialize)]
-struct Target {
-    name: String,
-}
-
-#[derive(Deserialize)]
-struct Profile {
-    test: bool,
 }
 
 /// Builds the tests, lists them, and compares them with the commands in all Markdown files.
@@ -99,16 +80,15 @@ fn cargo_test_selection(command: &str) -> Option<Selection<'_>> {
 }
 
 fn test_binaries(workspace: &Workspace) -> anyhow::Result<Vec<TestBinary>> {
-    let build = ["test", "--workspace", "--no-run", "--quiet", "--message-format=json-render-diagnostics"];
-    let messages = step::output(step::cargo_command(workspace).args(build))?;
-    let artifacts = messages.lines().filter_map(|line| serde_json::from_str::<Artifact>(line).ok());
-    let list = |artifact: Artifact| {
-        let listing = step::output(Command::new(&artifact.executable).args(["--list", "--format=terse"]))?;
+    let build = ["test", "--workspace", "--no-run", "--quiet"];
+    let programs = artifacts::compile(step::cargo_command(workspace).args(build))?;
+    let list = |program: &Program| {
+        let listing = step::output(Command::new(&program.executable).args(["--list", "--format=terse"]))?;
         // Each package is in a directory of its own name.
-        let directory = artifact.manifest_path.parent().and_then(Path::file_name).unwrap_or_default();
+        let directory = program.manifest_path.parent().and_then(Path::file_name).unwrap_or_default();
         Ok(TestBinary {
             package: directory.display().to_string(),
-            target: artifact.target.name,
+            target: program.name().to_owned(),
             tests: listing
                 .lines()
                 .filter_map(|line| line.strip_suffix(": test"))
@@ -116,7 +96,7 @@ fn test_binaries(workspace: &Workspace) -> anyhow::Result<Vec<TestBinary>> {
                 .collect(),
         })
     };
-    artifacts.filter(|artifact| artifact.profile.test).map(list).collect()
+    programs.iter().filter(|program| program.is_test()).map(list).collect()
 }
 
 /// The cargo commands of a Markdown text: code spans, and lines of code blocks without their comments.
