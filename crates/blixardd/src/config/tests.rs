@@ -83,239 +83,141 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(keys, 84);
 }
 
+/// Each configuration is followed by its error, after the name of the file.
+const ERRORS: &str = r#"
+node.naem = "a"
+    => node.naem: unknown field `naem`, expected one of `name`, `roles`, `labels`
+nodes.name = "a"
+    => nodes: unknown field `nodes`, expected one of `node`, `storage`, `api`, `cluster`, `fencing`, `host`, `nix`, `sources`, `evaluation`, `builder`, `transfer`, `cache`, `network`, `ingress`, `metrics`, `tracing`, `web`, `log`
+node.name = "A/b"
+    => node.name: the node name "A/b" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+node.name = 1
+    => node.name: invalid type: integer `1`, expected a string
+node.roles = ["server", "cook"]
+    => node.roles[1]: unknown variant `cook`, expected one of `server`, `host`, `builder`
+node.roles = []
+    => node.roles: must contain at least one role
+node.roles = ["host", "builder"]
+    => node.roles: the `builder` role requires the `server` role
+node.labels = { "blixard/node" = "a" }
+    => node.labels: blixard/node: the prefix blixard/ is reserved
+host.cpu_overcommit = 0
+    => host.cpu_overcommit: must be at least 1
+host.cpu_overcommit = -1
+    => host.cpu_overcommit: invalid value: integer `-1`, expected a whole number from 0 to 4294967295
+host.hypervisors = ["xen"]
+    => host.hypervisors[0]: unknown variant `xen`, expected one of `qemu`, `cloud-hypervisor`, `firecracker`, `crosvm`, `kvmtool`, `stratovirt`, `alioth`
+host.tenants = ["A"]
+    => host.tenants[0]: the tenant name "A" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+cluster.listen = "7440"
+    => cluster.listen: "7440" is not an address: expected HOST:PORT, with a port
+cluster.listen = "0.0.0.0:7440"
+    => cluster.listen: other nodes cannot connect to 0.0.0.0:7440; set cluster.advertise to this node's host name or IP address and port
+cluster.advertise = "alpha:7440"
+    => cluster.advertise: requires `cluster.listen`
+cluster.join_file = "token"
+    => cluster.join_file: token is not an absolute path
+storage.data_dir = "var"
+    => storage.data_dir: var is not an absolute path
+host.runtime_dir = "/tmp/vms"
+    => host.runtime_dir: /tmp/vms must be below /run, because systemd creates it as a runtime directory
+host.runtime_dir = "/run/blixard"
+    => host.runtime_dir: must not be the directory of `api.socket`, which systemd empties when the daemon stops
+host.lease_command = "blixard-lease"
+    => host.lease_command: blixard-lease is not an absolute path
+host.virtiofsd_command = "virtiofsd"
+    => host.virtiofsd_command: virtiofsd is not an absolute path
+host.shared_directories = { "/srv/../etc" = {} }
+    => host.shared_directories: "/srv/../etc" must be an absolute path without `.`, `..` or a trailing slash
+host.shared_directories = { "/var/lib" = {} }
+    => host.shared_directories: /var/lib overlaps Blixard's own directory /var/lib/blixard
+host.shared_directories = { "/srv" = { writable = true }, "/srv/media" = {} }
+    => host.shared_directories: /srv/media is below /srv, which VMs can write to: a VM could replace it with a symlink
+host.shared_volumes = { media = { path = "/srv/../etc/passwd" } }
+    => host.shared_volumes: "/srv/../etc/passwd" must be an absolute path without `.`, `..` or a trailing slash
+host.shared_volumes = { media = { path = "/srv/a.img" } }
+host.shared_directories = { "/srv" = { writable = true } }
+    => host.shared_volumes: /srv/a.img is below /srv, which VMs can write to: a VM could replace it with a symlink
+host.devices = ["01:00.0"]
+    => host.devices: "01:00.0" is not a PCI address such as 0000:01:00.0
+fencing.profile = "slow"
+    => fencing.profile: unknown variant `slow`, expected one of `fast`, `default`, `relaxed`
+fencing.silence_ms = 7300
+    => fencing: the heartbeat timeout of 7300 ms must be at least 7392 ms: a lease of 6000 ms and a grace period of 1000 ms can last 7142 ms with 1 % clock drift, and the leader checks every 250 ms
+fencing.profile = "fast"
+fencing.lease_ms = 1000
+fencing.silence_ms = 5000
+    => fencing: a lease of 1000 ms is too short for a heartbeat every 300 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 1600 ms
+sources.upload_max_mib = 0
+    => sources.upload_max_mib: must be at least 1
+sources.fetch_time_limit_s = 0
+    => sources.fetch_time_limit_s: must be at least 1
+sources.nix_conf_file = "nix.conf"
+    => sources.nix_conf_file: nix.conf is not an absolute path
+evaluation.time_limit_s = 0
+    => evaluation.time_limit_s: must be at least 1
+evaluation.memory_max_mib = 64
+    => evaluation.memory_max_mib: must be at least 128
+evaluation.output_max_mib = -1
+    => evaluation.output_max_mib: invalid value: integer `-1`, expected a whole number, 0 or more
+evaluation.output_max_mib = 1099511627777
+    => evaluation.output_max_mib: must be at most 1099511627776
+evaluation.user = "root"
+    => evaluation.user: must be an unprivileged user, because it evaluates untrusted code
+builder.log_max_mib = 0
+    => builder.log_max_mib: must be at least 1
+builder.max_jobs = 0
+    => builder.max_jobs: must be at least 1; omit it to use nix-daemon's setting
+transfer.peers_max = 0
+    => transfer.peers_max: must be between 1 and 16, but is 0
+transfer.peers_max = 17
+    => transfer.peers_max: must be between 1 and 16, but is 17
+transfer.memory_max_mib = 5
+    => transfer.memory_max_mib: must be at least 6 (2 MiB per peer, with transfer.peers_max = 3), but is 5
+transfer.memory_max_mib = 4097
+    => transfer.memory_max_mib: must be at most 4096
+transfer.uploads_max = 0
+    => transfer.uploads_max: must be between 1 and 256, but is 0
+transfer.uploads_max = 257
+    => transfer.uploads_max: must be between 1 and 256, but is 257
+transfer.uploads_per_node_max = 17
+    => transfer.uploads_per_node_max: must be between 1 and 16, but is 17
+transfer.fetch_bytes_per_s = 1000
+    => transfer.fetch_bytes_per_s: must be at least 26215, but is 1000
+transfer.send_bytes_per_s = 500000
+    => transfer.send_bytes_per_s: 500000 is so slow that uploads would time out with transfer.uploads_max = 16; set it to at least 838861, or lower transfer.uploads_max
+cache.listen = "5000"
+    => cache.listen: "5000" is not an IP address and port such as 0.0.0.0:5000
+cache.key_name = "a:b"
+    => cache.key_name: "a:b" must be non-empty, without colons or whitespace
+cache.token_file = "token"
+    => cache.token_file: token is not an absolute path
+log.filter = "a=b=c"
+    => log.filter: error parsing level filter: expected one of "off", "error", "warn", "info", "debug", "trace", or a number 0-5
+"#;
+
 #[test]
-#[expect(clippy::too_many_lines, reason = "one table")]
 fn errors_name_file_key_and_reason() {
-    let mut table = String::new();
-    for text in [
-        "[node]\nnaem = \"a\"",
-        "[nodes]\nname = \"a\"",
-        "[node]\nname = \"A/b\"",
-        "[node]\nname = 1",
-        "[node]\nroles = [\"server\", \"cook\"]",
-        "[node]\nroles = []",
-        "[node]\nroles = [\"host\", \"builder\"]",
-        "[node]\nlabels = { \"blixard/node\" = \"a\" }",
-        "[host]\ncpu_overcommit = 0",
-        "[host]\ncpu_overcommit = -1",
-        "[host]\nhypervisors = [\"xen\"]",
-        "[host]\ntenants = [\"A\"]",
-        "[cluster]\nlisten = \"7440\"",
-        "[cluster]\nlisten = \"0.0.0.0:7440\"",
-        "[cluster]\nadvertise = \"alpha:7440\"",
-        "[cluster]\njoin_file = \"token\"",
-        "[storage]\ndata_dir = \"var\"",
-        "[host]\nruntime_dir = \"/tmp/vms\"",
-        "[host]\nruntime_dir = \"/run/blixard\"",
-        "[host]\nlease_command = \"blixard-lease\"",
-        "[host]\nvirtiofsd_command = \"virtiofsd\"",
-        "[host]\nshared_directories = { \"/srv/../etc\" = {} }",
-        "[host]\nshared_directories = { \"/var/lib\" = {} }",
-        "[host]\nshared_directories = { \"/srv\" = { writable = true }, \"/srv/media\" = {} }",
-        "[host]\nshared_volumes = { media = { path = \"/srv/../etc/passwd\" } }",
-        "[host]\nshared_volumes = { media = { path = \"/srv/a.img\" } }\nshared_directories = { \"/srv\" = { writable = true } }",
-        "[host]\ndevices = [\"01:00.0\"]",
-        "[fencing]\nprofile = \"slow\"",
-        "[fencing]\nsilence_ms = 7300",
-        "[fencing]\nprofile = \"fast\"\nlease_ms = 1000\nsilence_ms = 5000",
-        "[sources]\nupload_max_mib = 0",
-        "[sources]\nfetch_time_limit_s = 0",
-        "[sources]\nnix_conf_file = \"nix.conf\"",
-        "[evaluation]\ntime_limit_s = 0",
-        "[evaluation]\nmemory_max_mib = 64",
-        "[evaluation]\noutput_max_mib = -1",
-        "[evaluation]\noutput_max_mib = 1099511627777",
-        "[evaluation]\nuser = \"root\"",
-        "[builder]\nlog_max_mib = 0",
-        "[builder]\nmax_jobs = 0",
-        "[transfer]\npeers_max = 0",
-        "[transfer]\npeers_max = 17",
-        "[transfer]\nmemory_max_mib = 5",
-        "[transfer]\nmemory_max_mib = 4097",
-        "[transfer]\nuploads_max = 0",
-        "[transfer]\nuploads_max = 257",
-        "[transfer]\nuploads_per_node_max = 17",
-        "[transfer]\nfetch_bytes_per_s = 1000",
-        "[transfer]\nsend_bytes_per_s = 500000",
-        "[cache]\nlisten = \"5000\"",
-        "[cache]\nkey_name = \"a:b\"",
-        "[cache]\ntoken_file = \"token\"",
-        "[log]\nfilter = \"a=b=c\"",
-        "[node\nname",
-    ] {
-        table += &format!("{text}\n    => {}\n", parse(text).unwrap_err());
+    let mut text = String::new();
+    for line in ERRORS.lines() {
+        if let Some(reason) = line.strip_prefix("    => ") {
+            assert_eq!(parse(&text), Err(format!("invalid configuration blixardd.toml: {reason}")), "{text}");
+            text.clear();
+        } else {
+            text += &format!("{line}\n");
+        }
     }
-    insta::assert_snapshot!(table, @r#"
-    [node]
-    naem = "a"
-        => invalid configuration blixardd.toml: node.naem: unknown field `naem`, expected one of `name`, `roles`, `labels`
-    [nodes]
-    name = "a"
-        => invalid configuration blixardd.toml: nodes: unknown field `nodes`, expected one of `node`, `storage`, `api`, `cluster`, `fencing`, `host`, `nix`, `sources`, `evaluation`, `builder`, `transfer`, `cache`, `network`, `ingress`, `metrics`, `tracing`, `web`, `log`
-    [node]
-    name = "A/b"
-        => invalid configuration blixardd.toml: node.name: the node name "A/b" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    [node]
-    name = 1
-        => invalid configuration blixardd.toml: node.name: invalid type: integer `1`, expected a string
-    [node]
-    roles = ["server", "cook"]
-        => invalid configuration blixardd.toml: node.roles[1]: unknown variant `cook`, expected one of `server`, `host`, `builder`
-    [node]
-    roles = []
-        => invalid configuration blixardd.toml: node.roles: must contain at least one role
-    [node]
-    roles = ["host", "builder"]
-        => invalid configuration blixardd.toml: node.roles: the `builder` role requires the `server` role
-    [node]
-    labels = { "blixard/node" = "a" }
-        => invalid configuration blixardd.toml: node.labels: blixard/node: the prefix blixard/ is reserved
-    [host]
-    cpu_overcommit = 0
-        => invalid configuration blixardd.toml: host.cpu_overcommit: must be at least 1
-    [host]
-    cpu_overcommit = -1
-        => invalid configuration blixardd.toml: host.cpu_overcommit: invalid value: integer `-1`, expected a whole number from 0 to 4294967295
-    [host]
-    hypervisors = ["xen"]
-        => invalid configuration blixardd.toml: host.hypervisors[0]: unknown variant `xen`, expected one of `qemu`, `cloud-hypervisor`, `firecracker`, `crosvm`, `kvmtool`, `stratovirt`, `alioth`
-    [host]
-    tenants = ["A"]
-        => invalid configuration blixardd.toml: host.tenants[0]: the tenant name "A" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    [cluster]
-    listen = "7440"
-        => invalid configuration blixardd.toml: cluster.listen: "7440" is not an address: expected HOST:PORT, with a port
-    [cluster]
-    listen = "0.0.0.0:7440"
-        => invalid configuration blixardd.toml: cluster.listen: other nodes cannot connect to 0.0.0.0:7440; set cluster.advertise to this node's host name or IP address and port
-    [cluster]
-    advertise = "alpha:7440"
-        => invalid configuration blixardd.toml: cluster.advertise: requires `cluster.listen`
-    [cluster]
-    join_file = "token"
-        => invalid configuration blixardd.toml: cluster.join_file: token is not an absolute path
-    [storage]
-    data_dir = "var"
-        => invalid configuration blixardd.toml: storage.data_dir: var is not an absolute path
-    [host]
-    runtime_dir = "/tmp/vms"
-        => invalid configuration blixardd.toml: host.runtime_dir: /tmp/vms must be below /run, because systemd creates it as a runtime directory
-    [host]
-    runtime_dir = "/run/blixard"
-        => invalid configuration blixardd.toml: host.runtime_dir: must not be the directory of `api.socket`, which systemd empties when the daemon stops
-    [host]
-    lease_command = "blixard-lease"
-        => invalid configuration blixardd.toml: host.lease_command: blixard-lease is not an absolute path
-    [host]
-    virtiofsd_command = "virtiofsd"
-        => invalid configuration blixardd.toml: host.virtiofsd_command: virtiofsd is not an absolute path
-    [host]
-    shared_directories = { "/srv/../etc" = {} }
-        => invalid configuration blixardd.toml: host.shared_directories: "/srv/../etc" must be an absolute path without `.`, `..` or a trailing slash
-    [host]
-    shared_directories = { "/var/lib" = {} }
-        => invalid configuration blixardd.toml: host.shared_directories: /var/lib overlaps Blixard's own directory /var/lib/blixard
-    [host]
-    shared_directories = { "/srv" = { writable = true }, "/srv/media" = {} }
-        => invalid configuration blixardd.toml: host.shared_directories: /srv/media is below /srv, which VMs can write to: a VM could replace it with a symlink
-    [host]
-    shared_volumes = { media = { path = "/srv/../etc/passwd" } }
-        => invalid configuration blixardd.toml: host.shared_volumes: "/srv/../etc/passwd" must be an absolute path without `.`, `..` or a trailing slash
-    [host]
-    shared_volumes = { media = { path = "/srv/a.img" } }
-    shared_directories = { "/srv" = { writable = true } }
-        => invalid configuration blixardd.toml: host.shared_volumes: /srv/a.img is below /srv, which VMs can write to: a VM could replace it with a symlink
-    [host]
-    devices = ["01:00.0"]
-        => invalid configuration blixardd.toml: host.devices: "01:00.0" is not a PCI address such as 0000:01:00.0
-    [fencing]
-    profile = "slow"
-        => invalid configuration blixardd.toml: fencing.profile: unknown variant `slow`, expected one of `fast`, `default`, `relaxed`
-    [fencing]
-    silence_ms = 7300
-        => invalid configuration blixardd.toml: fencing: the heartbeat timeout of 7300 ms must be at least 7392 ms: a lease of 6000 ms and a grace period of 1000 ms can last 7142 ms with 1 % clock drift, and the leader checks every 250 ms
-    [fencing]
-    profile = "fast"
-    lease_ms = 1000
-    silence_ms = 5000
-        => invalid configuration blixardd.toml: fencing: a lease of 1000 ms is too short for a heartbeat every 300 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 1600 ms
-    [sources]
-    upload_max_mib = 0
-        => invalid configuration blixardd.toml: sources.upload_max_mib: must be at least 1
-    [sources]
-    fetch_time_limit_s = 0
-        => invalid configuration blixardd.toml: sources.fetch_time_limit_s: must be at least 1
-    [sources]
-    nix_conf_file = "nix.conf"
-        => invalid configuration blixardd.toml: sources.nix_conf_file: nix.conf is not an absolute path
-    [evaluation]
-    time_limit_s = 0
-        => invalid configuration blixardd.toml: evaluation.time_limit_s: must be at least 1
-    [evaluation]
-    memory_max_mib = 64
-        => invalid configuration blixardd.toml: evaluation.memory_max_mib: must be at least 128
-    [evaluation]
-    output_max_mib = -1
-        => invalid configuration blixardd.toml: evaluation.output_max_mib: invalid value: integer `-1`, expected a whole number, 0 or more
-    [evaluation]
-    output_max_mib = 1099511627777
-        => invalid configuration blixardd.toml: evaluation.output_max_mib: must be at most 1099511627776
-    [evaluation]
-    user = "root"
-        => invalid configuration blixardd.toml: evaluation.user: must be an unprivileged user, because it evaluates untrusted code
-    [builder]
-    log_max_mib = 0
-        => invalid configuration blixardd.toml: builder.log_max_mib: must be at least 1
-    [builder]
-    max_jobs = 0
-        => invalid configuration blixardd.toml: builder.max_jobs: must be at least 1; omit it to use nix-daemon's setting
-    [transfer]
-    peers_max = 0
-        => invalid configuration blixardd.toml: transfer.peers_max: must be between 1 and 16, but is 0
-    [transfer]
-    peers_max = 17
-        => invalid configuration blixardd.toml: transfer.peers_max: must be between 1 and 16, but is 17
-    [transfer]
-    memory_max_mib = 5
-        => invalid configuration blixardd.toml: transfer.memory_max_mib: must be at least 6 (2 MiB per peer, with transfer.peers_max = 3), but is 5
-    [transfer]
-    memory_max_mib = 4097
-        => invalid configuration blixardd.toml: transfer.memory_max_mib: must be at most 4096
-    [transfer]
-    uploads_max = 0
-        => invalid configuration blixardd.toml: transfer.uploads_max: must be between 1 and 256, but is 0
-    [transfer]
-    uploads_max = 257
-        => invalid configuration blixardd.toml: transfer.uploads_max: must be between 1 and 256, but is 257
-    [transfer]
-    uploads_per_node_max = 17
-        => invalid configuration blixardd.toml: transfer.uploads_per_node_max: must be between 1 and 16, but is 17
-    [transfer]
-    fetch_bytes_per_s = 1000
-        => invalid configuration blixardd.toml: transfer.fetch_bytes_per_s: must be at least 26215, but is 1000
-    [transfer]
-    send_bytes_per_s = 500000
-        => invalid configuration blixardd.toml: transfer.send_bytes_per_s: 500000 is so slow that uploads would time out with transfer.uploads_max = 16; set it to at least 838861, or lower transfer.uploads_max
-    [cache]
-    listen = "5000"
-        => invalid configuration blixardd.toml: cache.listen: "5000" is not an IP address and port such as 0.0.0.0:5000
-    [cache]
-    key_name = "a:b"
-        => invalid configuration blixardd.toml: cache.key_name: "a:b" must be non-empty, without colons or whitespace
-    [cache]
-    token_file = "token"
-        => invalid configuration blixardd.toml: cache.token_file: token is not an absolute path
-    [log]
-    filter = "a=b=c"
-        => invalid configuration blixardd.toml: log.filter: error parsing level filter: expected one of "off", "error", "warn", "info", "debug", "trace", or a number 0-5
-    [node
-    name
-        => invalid configuration blixardd.toml: TOML parse error at line 1, column 6
+}
+
+#[test]
+fn syntax_error_shows_its_line() {
+    insta::assert_snapshot!(parse("[node\nname").unwrap_err(), @r"
+    invalid configuration blixardd.toml: TOML parse error at line 1, column 6
       |
     1 | [node
       |      ^
     unclosed table, expected `]`
-    "#);
+    ");
 }
 
 #[test]

@@ -37,13 +37,11 @@ fn on_node(filter: &str, work: impl FnOnce()) -> (Vec<SpanData>, String) {
 #[test]
 fn spans_of_two_nodes_share_trace_and_root() {
     let [root, child] = [ROOT_SPAN, "start"].map(|name| on_node("info", || drop(span(name))).0.remove(0));
-    assert_eq!([&root, &child].map(|one| one.span_context.trace_id().to_bytes()), [DEPLOYMENT.0; 2]);
+    assert_eq!([&root, &child].map(|span| span.span_context.trace_id().to_bytes()), [DEPLOYMENT.0; 2]);
     assert_eq!((root.parent_span_id, child.parent_span_id), (SpanId::INVALID, root.span_context.span_id()));
     assert_ne!(child.span_context.span_id(), child.parent_span_id);
-    assert_eq!(
-        (child.status, child.attributes),
-        (Status::Unset, vec![KeyValue::new("blixard.generation", 2)])
-    );
+    assert_eq!(child.status, Status::Unset);
+    assert_eq!(child.attributes, [KeyValue::new("blixard.generation", 2)]);
 }
 
 #[test]
@@ -73,11 +71,8 @@ fn log_and_traces_are_independent() {
             tracing::info!("one");
             tracing::debug!("two");
         });
-        assert_eq!(
-            (spans.len(), log.lines().count(), log.contains("start")),
-            (1, lines, false),
-            "{filter}: {log}"
-        );
+        assert_eq!((spans.len(), log.lines().count()), (1, lines), "{filter}: {log}");
+        assert!(!log.contains("start"), "{filter}: {log}");
     }
     let without_export = subscriber("trace", std::io::sink, None);
     assert!(tracing::subscriber::with_default(without_export, || span("start").is_disabled()));

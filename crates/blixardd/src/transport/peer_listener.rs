@@ -3,7 +3,7 @@
 
 mod log_limiter;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

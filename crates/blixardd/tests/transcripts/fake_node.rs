@@ -39,9 +39,11 @@ use blixard_server::leader::{self};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, CallingNode, Forwarding, Gate, Keyring, LeaseManagerHandle, Listener, LocalLogin,
-    LocalUser, PeerCertificate, PeerChannels, Server, Services, StateStore, bootstrap, fencing,
+    LocalUser, PeerCertificate, PeerChannels, ProposeFailure, Server, Services, StateStore, bootstrap,
+    fencing,
 };
 use futures_util::StreamExt as _;
+use host::{FakeHost, Sockets};
 use system::{DataDisk, KernelEntropy, SystemClock};
 use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
@@ -49,7 +51,6 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
 
 use crate::HOME;
-use host::{FakeHost, Sockets};
 
 const FIRST: NodeId = NodeId(1);
 const FIRST_ROLES: [Role; 3] = [Role::Server, Role::Host, Role::Builder];
@@ -115,9 +116,9 @@ impl FakeNode {
         let roles = Roles::from(FIRST_ROLES);
         // A hold applies only to an existing cluster.
         if let Some(machine_version) = hold_version {
-            let proposer = server.proposer();
-            let init = Command::InitCluster { cluster: ClusterId([1; 16]), machine_version };
-            proposer.propose(proposer.fresh_request(), init).await.unwrap();
+            propose(&server, Command::InitCluster { cluster: ClusterId([1; 16]), machine_version })
+                .await
+                .unwrap();
         }
         bootstrap::found_cluster(&server, &name, &roles).await.unwrap();
         bootstrap::announce(server.clone(), name, roles, hold_version).await;
@@ -157,14 +158,10 @@ impl FakeNode {
                 identity.insert(LocalUser(0));
             } else {
                 let (name, roles) = (format!("n{node}").parse().unwrap(), [Role::Host].into());
-                let (proposer, register) =
-                    (self.server.proposer(), Command::RegisterNode { node, name, roles });
-                proposer.propose(proposer.fresh_request(), register).await.unwrap();
+                propose(&self.server, Command::RegisterNode { node, name, roles }).await.unwrap();
                 identity.insert(CallingNode(node));
                 let certify = Command::Membership(MembershipCommand::CertifyNode { node, shown: None });
-                if let Ok(Outcome::Certified { serial, .. }) =
-                    proposer.propose(proposer.fresh_request(), certify).await
-                {
+                if let Ok(Outcome::Certified { serial, .. }) = propose(&self.server, certify).await {
                     identity.insert(PeerCertificate(serial));
                 }
                 listener = Listener::Nodes;
@@ -202,17 +199,13 @@ impl FakeNode {
             }
             ["console", name] => first.serve_console(&vm(name)),
             [verb @ ("push" | "force-push"), digit, ref json @ ..] => {
-                self.git.push(
-                    digit.parse().unwrap(),
-                    flakes::commit(&self.nix, &json.join(" ")),
-                    verb != "push",
-                );
+                let source = flakes::commit(&self.nix, &json.join(" "));
+                self.git.push(digit.parse().unwrap(), source, verb != "push");
             }
             // Only a host that starts after this has a certificate, and can report about operations.
             ["authority"] => {
                 let adopt = MembershipCommand::AdoptAuthority { fingerprint: Sha256Hash::of(b"authority") };
-                let proposer = self.server.proposer();
-                proposer.propose(proposer.fresh_request(), Command::Membership(adopt)).await.unwrap();
+                propose(&self.server, Command::Membership(adopt)).await.unwrap();
             }
             ["end-hold"] => {
                 bootstrap::announce(self.server.clone(), "n1".parse().unwrap(), FIRST_ROLES.into(), None)
@@ -224,6 +217,11 @@ impl FakeNode {
         }
         String::new()
     }
+}
+
+async fn propose(server: &Server, command: Command) -> Result<Outcome, ProposeFailure> {
+    let proposer = server.proposer();
+    proposer.propose(proposer.fresh_request(), command).await
 }
 
 /// Starts the server's tasks, and returns its services.

@@ -8,8 +8,9 @@ mod third_release;
 use std::os::unix::fs::FileExt as _;
 
 use blixard_core::model::{ClusterState, Creation, Desired};
-use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-use blixard_model::{Epoch, VmId, VolumeName};
+use blixard_core::ports::volumes::{VolumeError, VolumeImage, Volumes as _};
+use blixard_fakes::volumes::contract;
+use blixard_model::{VmId, VolumeName, chain};
 use blixard_storage::DiskVolumes;
 use tempfile::TempDir;
 
@@ -44,18 +45,33 @@ fn vm(name: &str) -> VmId {
 
 /// Opens the checkpoint and the log of a cluster's only voter, and applies the whole log.
 async fn replay(data_dir: &Path, node: NodeId) -> Arc<StateStore> {
-    let state_store = Arc::new(StateStore::default());
-    let raft = RaftNode::open(RaftOptions::new(node, data_dir), state_store.clone()).await.unwrap();
-    lead(&raft).await.unwrap();
+    let (raft, state_store) = start(data_dir, node).await;
     assert!(is_alone(&raft, node));
     raft.shutdown().await;
     state_store
 }
 
-/// Formats an error together with all of its causes.
-fn report(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+/// Returns once the node leads.
+async fn start(data_dir: &Path, node: NodeId) -> (RaftNode, Arc<StateStore>) {
+    let state_store = Arc::new(StateStore::default());
+    let raft = RaftNode::open(RaftOptions::new(node, data_dir), state_store.clone()).await.unwrap();
+    lead(&raft).await.unwrap();
+    (raft, state_store)
+}
+
+/// The state in a directory of the cluster's first node.
+async fn state_of(directory: &str) -> ClusterState {
+    let data_dir = copy_of(directory);
+    replay(data_dir.path(), FIRST_NODE).await.read(ClusterState::clone)
+}
+
+/// Like [`state_of`], but also compares the state with the digest that its release has printed.
+async fn verified_state_of(directory: &str) -> ClusterState {
+    let data_dir = copy_of(directory);
+    let state_store = replay(data_dir.path(), FIRST_NODE).await;
+    let digest = fs::read_to_string(data_dir.path().join("digest")).unwrap();
+    assert_eq!(state_store.digest_now().1, digest.trim().parse().unwrap());
+    state_store.read(ClusterState::clone)
 }
 
 /// Prepares the local volume of the test VM `db` for a start, with a disk image that contains data.
@@ -63,16 +79,7 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
     let state_dir = data_dir.join("vms/default/db");
     fs::create_dir_all(&state_dir).unwrap();
     fs::write(state_dir.join("data.img"), vec![7; 4 << 20]).unwrap();
-    let image = VolumeImage {
-        name: "data".parse().unwrap(),
-        image: "data.img".to_owned(),
-        size_mib: 4,
-        origin: ImageOrigin::Local { instance: Epoch(1), made: Creation::Created },
-        fs_type: None,
-        label: None,
-        is_9p: false,
-        may_have_overlay: false,
-    };
+    let image = VolumeImage { image: "data.img".to_owned(), ..contract::local(4, 1, Creation::Created) };
     DiskVolumes::new(data_dir).prepare(vm("db"), None, vec![image]).await
 }
 
@@ -122,7 +129,7 @@ async fn newer_log_is_reported_as_newer_and_left_unchanged() {
         let opened =
             RaftNode::open(RaftOptions::new(SERVER, data_dir.path()), Arc::new(StateStore::default())).await;
         let error = explain(opened.err().unwrap(), SERVER, data_dir.path());
-        let text = report(&error);
+        let text = chain(&error);
         assert!(text.contains("newer version of Blixard") && text.contains("format version 200"), "{text}");
         assert!(error.is_final() && !text.contains("blixard node remove"), "{text}");
         assert!(fs::read(&path).unwrap() == written);
@@ -138,9 +145,9 @@ async fn newer_json_files_are_reported_as_newer() {
         fs::write(path.join(file), r#"{"version": 2, "aNewField": true}"#).unwrap();
     }
     for text in [
-        report(&NodeFile::read(path).unwrap_err()),
-        report(&NodeDirectoryCache::open(path, &member).unwrap_err()),
-        report(&prepare_volume(path).await.unwrap_err()),
+        chain(&NodeFile::read(path).unwrap_err()),
+        chain(&NodeDirectoryCache::open(path, &member).unwrap_err()),
+        chain(&prepare_volume(path).await.unwrap_err()),
     ] {
         assert!(text.contains("newer version of Blixard (format version 2, this program reads 1)"), "{text}");
     }

@@ -68,7 +68,7 @@ fn vm_on_silent_host_is_not_healthy() {
     let series = ["node_up{node=alpha}", "vm_healthy{tenant=shop,vm=web}", "node_lost{node=alpha}"];
     for (down, expected) in [([].into(), [1.0, 1.0, 0.0]), ([HOST].into(), [0.0; 3])] {
         let scraped = Scraped::of(samples(&state(), &down, &[], UnixMillis(6000)));
-        assert_eq!(series.map(|one| scraped.get(one)), expected.map(Some));
+        assert_eq!(series.map(|name| scraped.get(name)), expected.map(Some));
     }
 }
 
@@ -100,10 +100,10 @@ fn deployment_moves_from_running_to_its_result() {
         "deployment_last_end_timestamp_seconds{status=reverted}",
     ];
     let mut state = state();
-    assert_eq!(series.map(|one| scrape(&state).get(one)), [Some(1.0), Some(0.0), Some(5.0), None]);
+    assert_eq!(series.map(|name| scrape(&state).get(name)), [Some(1.0), Some(0.0), Some(5.0), None]);
     let end = DeploymentEnd { at: UnixMillis(8000), result: DeploymentResult::Reverted };
     state.rollouts.deployments.get_mut(&1).unwrap().end = Some(end);
-    assert_eq!(series.map(|one| scrape(&state).get(one)), [Some(0.0), Some(1.0), None, Some(8.0)]);
+    assert_eq!(series.map(|name| scrape(&state).get(name)), [Some(0.0), Some(1.0), None, Some(8.0)]);
 }
 
 #[test]
@@ -129,8 +129,6 @@ fn only_chosen_labels_are_exported_and_escaped() {
     state.specs.insert(hash, &spec);
     let mut samples = Samples::default();
     add_vm_labels(&mut samples, &state, &["example.org/team".to_owned(), "absent".to_owned()]);
-    assert_eq!(
-        Scraped::of(samples).get(r"vm_labels{tenant=shop,vm=web,label_example_org_team=a\nb}"),
-        Some(1.0)
-    );
+    let series = r"vm_labels{tenant=shop,vm=web,label_example_org_team=a\nb}";
+    assert_eq!(Scraped::of(samples).get(series), Some(1.0));
 }

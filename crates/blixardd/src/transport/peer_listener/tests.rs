@@ -1,41 +1,40 @@
 //! Tests with real sockets that unauthenticated peers cannot lock members out.
 
-use blixard_core::time::UnixMillis;
+use blixard_core::ports::Clock as _;
 use blixard_model::{CertificateSerial, ClusterId, NodeId};
 use blixard_pki::{Authority, Credentials, NodeKey, PeerRefusal, Subject, joining_client};
-use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
+use tokio::task::JoinSet;
 
 use super::*;
+use crate::system::SystemClock;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// Admits all nodes except these.
-#[derive(Debug, Default)]
-struct Gate(Mutex<Vec<NodeId>>);
+#[derive(Debug)]
+pub(crate) struct AdmitAll;
 
-impl PeerGate for Gate {
-    fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        let removed = self.0.lock().contains(&peer.node);
-        if removed { Err(PeerRefusal::Removed(peer.node)) } else { Ok(()) }
+impl PeerGate for AdmitAll {
+    fn admits(&self, _: &PeerIdentity) -> Result<(), PeerRefusal> {
+        Ok(())
     }
 
-    fn counts(&self, peer: &PeerIdentity) -> bool {
-        self.admits(peer).is_ok()
+    fn counts(&self, _: &PeerIdentity) -> bool {
+        true
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "rustls checks certificates against the real time")]
-fn now() -> UnixMillis {
-    UnixMillis(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs() * 1000)
+/// rustls checks certificates against the real time.
+pub(crate) fn authority() -> Authority {
+    Authority::create(CLUSTER, SystemClock.wall()).unwrap()
 }
 
-fn node(authority: &Authority, id: u64) -> MutualTls {
+pub(crate) fn node(authority: &Authority, id: u64) -> MutualTls {
     let key = NodeKey::generate().unwrap();
     let subject = Subject { node: NodeId(id), cluster: CLUSTER, serial: CertificateSerial(id), server: true };
-    let certificate = authority.issue(&key.signing_request().unwrap(), subject, now()).unwrap();
+    let certificate = authority.issue(&key.signing_request().unwrap(), subject, SystemClock.wall()).unwrap();
     let credentials = Credentials::new(&key, &certificate, authority.root()).unwrap();
-    MutualTls::new(authority.root(), &credentials, Arc::new(Gate::default())).unwrap()
+    MutualTls::new(authority.root(), &credentials, Arc::new(AdmitAll)).unwrap()
 }
 
 /// A listener and its incoming connections.
@@ -44,23 +43,16 @@ struct Fixture {
     tls: MutualTls,
     address: SocketAddr,
     incoming: Incoming,
-    accept: tokio::task::JoinHandle<()>,
+    _accepting: JoinSet<()>,
 }
 
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        self.accept.abort();
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the fixture holds the handle and aborts it")]
 async fn fixture() -> Fixture {
-    let authority = Authority::create(CLUSTER, now()).unwrap();
+    let authority = authority();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let tls = node(&authority, 1);
-    let (incoming, accept) = incoming(listener, tls.clone(), Arc::new(Gate::default()));
-    Fixture { authority, tls, address, incoming, accept: tokio::spawn(accept) }
+    let (incoming, accept) = incoming(listener, tls.clone(), Arc::new(AdmitAll));
+    Fixture { authority, tls, address, incoming, _accepting: JoinSet::from_iter([accept]) }
 }
 
 impl Fixture {
@@ -84,7 +76,7 @@ async fn connection_from_retired_ca_is_closed() {
         tokio::join!(member.connect(stream, NodeId(1)), fixture.incoming.members.next());
     let (_connected, mut arrived) = (connected.unwrap(), arrived.unwrap().unwrap());
     assert!(arrived.read(&mut [0; 1]).now_or_never().is_none());
-    fixture.tls.set_roots(vec![Authority::create(CLUSTER, now()).unwrap().root().clone()]).unwrap();
+    fixture.tls.set_roots(vec![authority().root().clone()]).unwrap();
     let closed = arrived.read(&mut [0; 1]).now_or_never().unwrap().unwrap_err();
     assert_eq!(closed.kind(), io::ErrorKind::ConnectionAborted);
 }

@@ -32,13 +32,8 @@ pub(crate) fn write(name: &str, content: &str) {
 
 /// A source that a fetch has put into the store.
 pub(super) fn commit(nix: &FakeNix, content: &str) -> LockedSource {
-    let source = nix.add_flake(
-        &format!(
-            "commit-{:x}",
-            u64::from_le_bytes(Sha256Hash::of(content.as_bytes()).0[..8].try_into().unwrap())
-        ),
-        FakeFlake::NoMicrovms,
-    );
+    let digest = u64::from_le_bytes(Sha256Hash::of(content.as_bytes()).0[..8].try_into().unwrap());
+    let source = nix.add_flake(&format!("commit-{digest:x}"), FakeFlake::NoMicrovms);
     fs::create_dir_all("store").unwrap();
     fs::write(format!("store/{}", source.path.basename()), content).unwrap();
     source

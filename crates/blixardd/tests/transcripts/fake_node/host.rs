@@ -18,10 +18,10 @@ use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
 use blixard_core::host::unit::{ENV_RUNTIME_DIR, HostLayout};
 use blixard_core::model::{HostPolicy, NodeFacts};
 use blixard_core::network::haproxy::ProxySettings;
+use blixard_core::ports::Entropy as _;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::ports::units::UnitManager as _;
-use blixard_core::ports::{BoxFuture, Entropy as _};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::host_network::FakeHostNetwork;
@@ -213,12 +213,9 @@ fn network(node: NodeId, state_dir: &Path) -> ClusterNetwork {
         peers: [].into(),
         program: DAEMON.into(),
     };
-    let proxy = Arc::new(HaProxy::new(
-        services.clone(),
-        "/run/test/ingress-bin",
-        ProxySettings::default(),
-        Arc::new(blixard_linux::systemd::Journalctl::new("journalctl")),
-    ));
+    let log = Arc::new(blixard_linux::systemd::Journalctl::new("journalctl"));
+    let proxy =
+        Arc::new(HaProxy::new(services.clone(), "/run/test/ingress-bin", ProxySettings::default(), log));
     let proxy = Path::new("ingress-bin").exists().then_some(proxy as _);
     ClusterNetwork::new(node, None, Arc::new(LinuxNetwork::new(settings, services)), proxy)
 }
@@ -251,11 +248,8 @@ pub(super) fn socket(node: NodeId) -> PathBuf {
     if node == FIRST { "/run/blixard/blixardd.sock".into() } else { format!("{HOME}/n{node}.sock").into() }
 }
 
-fn client<'a, T: Send + 'a, E: Send + 'a>(
-    node: NodeId,
-    new: fn(Channel) -> T,
-) -> BoxFuture<'a, Result<T, E>> {
-    Box::pin(std::future::ready(Ok(new(connect(&socket(node))))))
+fn channel(node: NodeId) -> Channel {
+    connect(&socket(node))
 }
 
 pub(super) fn connect(socket: &Path) -> Channel {
@@ -273,41 +267,41 @@ pub(super) struct Sockets(pub(super) NodeId);
 #[async_trait]
 impl ServerAccess for Sockets {
     async fn connect(&self) -> Result<HostServiceClient<Channel>, AccessError> {
-        client(self.0, HostServiceClient::new).await
+        Ok(HostServiceClient::new(channel(self.0)))
     }
 
     async fn secrets(&self) -> Result<SecretPeerServiceClient<Channel>, AccessError> {
-        client(self.0, SecretPeerServiceClient::new).await
+        Ok(SecretPeerServiceClient::new(channel(self.0)))
     }
 
     async fn operations(&self) -> Result<OperationPeerServiceClient<Channel>, Status> {
-        client(self.0, OperationPeerServiceClient::new).await
+        Ok(OperationPeerServiceClient::new(channel(self.0)))
     }
 }
 
 #[async_trait]
 impl ConsoleAccess for Sockets {
     async fn of(&self, node: NodeId) -> Result<ConsoleServiceClient<Channel>, Status> {
-        client(node, ConsoleServiceClient::new).await
+        Ok(ConsoleServiceClient::new(channel(node)))
     }
 
     async fn guests_of(&self, node: NodeId) -> Result<HostGuestServiceClient<Channel>, Status> {
-        client(node, HostGuestServiceClient::new).await
+        Ok(HostGuestServiceClient::new(channel(node)))
     }
 
     async fn network_of(&self, node: NodeId) -> Result<HostNetworkServiceClient<Channel>, Status> {
-        client(node, HostNetworkServiceClient::new).await
+        Ok(HostNetworkServiceClient::new(channel(node)))
     }
 
     async fn data_of(&self, node: NodeId) -> Result<HostDataServiceClient<Channel>, Status> {
-        client(node, HostDataServiceClient::new).await
+        Ok(HostDataServiceClient::new(channel(node)))
     }
 
     async fn files_of(&self, node: NodeId) -> Result<HostFileServiceClient<Channel>, Status> {
-        client(node, HostFileServiceClient::new).await
+        Ok(HostFileServiceClient::new(channel(node)))
     }
 
     async fn monitoring_of(&self, node: NodeId) -> Result<HostMonitoringServiceClient<Channel>, Status> {
-        client(node, HostMonitoringServiceClient::new).await
+        Ok(HostMonitoringServiceClient::new(channel(node)))
     }
 }

@@ -23,26 +23,18 @@ fn cached_evaluations(state: &ClusterState) -> usize {
 
 #[tokio::test]
 async fn log_from_version_1_restores_same_state() {
-    let data_dir = copy_of("release-5/server");
-    let state_store = replay(data_dir.path(), FIRST_NODE).await;
-    state_store.read(assert_has_every_feature);
-    let digest = fs::read_to_string(data_dir.path().join("digest")).unwrap();
-    assert_eq!(state_store.digest_now().1, digest.trim().parse().unwrap());
+    assert_has_every_feature(&verified_state_of("release-5/server").await);
 }
 
 #[tokio::test]
 async fn checkpoint_restores_every_feature() {
-    let data_dir = copy_of("release-5/restored");
-    replay(data_dir.path(), FIRST_NODE).await.read(assert_has_every_feature);
+    assert_has_every_feature(&state_of("release-5/restored").await);
 }
 
 #[tokio::test]
 async fn switch_drops_the_cache_and_writes_a_checkpoint() {
     let data_dir = copy_of("release-5/restored");
-    let state_store = Arc::new(StateStore::default());
-    let raft =
-        RaftNode::open(RaftOptions::new(FIRST_NODE, data_dir.path()), state_store.clone()).await.unwrap();
-    lead(&raft).await.unwrap();
+    let (raft, state_store) = start(data_dir.path(), FIRST_NODE).await;
     assert!(state_store.read(cached_evaluations) > 0);
 
     let command = Command::AnnounceVersion { node: FIRST_NODE, newest: StateMachineVersion::V13 };
@@ -57,9 +49,7 @@ async fn switch_drops_the_cache_and_writes_a_checkpoint() {
 async fn replay_across_a_switch_writes_a_checkpoint() {
     let data_dir = copy_of("release-5/server");
     assert!(!data_dir.path().join("checkpoints").exists());
-    let state_store = Arc::new(StateStore::default());
-    let raft = RaftNode::open(RaftOptions::new(FIRST_NODE, data_dir.path()), state_store).await.unwrap();
-    lead(&raft).await.unwrap();
+    let (raft, _) = start(data_dir.path(), FIRST_NODE).await;
     await_checkpoint(data_dir.path(), 1).await;
     raft.shutdown().await;
 }

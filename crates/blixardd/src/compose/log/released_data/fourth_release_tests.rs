@@ -9,14 +9,8 @@ use super::*;
 const SERVER_DIR: &str = "release-4/server";
 
 /// The state from the whole log, and the state from the checkpoint.
-async fn states() -> Vec<Value> {
-    let mut states = Vec::new();
-    for directory in [SERVER_DIR, "release-4/restored"] {
-        let data_dir = copy_of(directory);
-        let state_store = replay(data_dir.path(), FIRST_NODE).await;
-        states.push(state_store.read(|state| serde_json::to_value(state).unwrap()));
-    }
-    states
+async fn states() -> [Value; 2] {
+    [state_of(SERVER_DIR).await, state_of("release-4/restored").await].map(|state| json!(state))
 }
 
 fn target_spec<'a>(state: &'a Value, vm: &str) -> &'a Value {
@@ -33,10 +27,7 @@ fn operations<'a>(state: &'a Value, vm: &str, kind: &str) -> Vec<&'a Value> {
 
 #[tokio::test]
 async fn log_restores_same_state() {
-    let data_dir = copy_of(SERVER_DIR);
-    let state_store = replay(data_dir.path(), FIRST_NODE).await;
-    let digest = fs::read_to_string(data_dir.path().join("digest")).unwrap();
-    assert_eq!(state_store.digest_now().1, digest.trim().parse().unwrap());
+    verified_state_of(SERVER_DIR).await;
 }
 
 #[tokio::test]

@@ -8,10 +8,6 @@ use crate::cluster_backup::LastBackup;
 
 const SERVER_DIR: &str = "release-2/server";
 
-async fn state_in(data_dir: &TempDir) -> ClusterState {
-    replay(data_dir.path(), FIRST_NODE).await.read(ClusterState::clone)
-}
-
 fn assert_has_every_feature(state: &ClusterState) {
     let shop = &state.access.policy.as_ref().unwrap().tenants[&"shop".parse().unwrap()];
     assert_eq!(shop.quota.vms, Some(20));
@@ -30,25 +26,21 @@ fn assert_has_every_feature(state: &ClusterState) {
 
 #[tokio::test]
 async fn log_restores_same_state() {
-    let data_dir = copy_of(SERVER_DIR);
-    let state_store = replay(data_dir.path(), FIRST_NODE).await;
-    state_store.read(assert_has_every_feature);
-    let digest = fs::read_to_string(data_dir.path().join("digest")).unwrap();
-    assert_eq!(state_store.digest_now().1, digest.trim().parse().unwrap());
+    assert_has_every_feature(&verified_state_of(SERVER_DIR).await);
 }
 
 #[tokio::test]
 async fn checkpoint_restores_every_feature() {
-    let restored = state_in(&copy_of("release-2/restored")).await;
+    let restored = state_of("release-2/restored").await;
     assert_has_every_feature(&restored);
-    let original = state_in(&copy_of(SERVER_DIR)).await;
+    let original = state_of(SERVER_DIR).await;
     assert_eq!((restored.specs, restored.secrets), (original.specs, original.secrets));
 }
 
 #[tokio::test]
 async fn stored_key_decrypts_secret() {
     let data_dir = copy_of(SERVER_DIR);
-    let secrets = state_in(&data_dir).await.secrets;
+    let secrets = replay(data_dir.path(), FIRST_NODE).await.read(|state| state.secrets.clone());
     let key = KeyFiles::below(data_dir.path()).cluster_key(secrets.key.unwrap()).unwrap().unwrap();
     let (id, secret) = secrets.values.first_key_value().unwrap();
     assert_eq!(key.decrypt(id, &secret.ciphertext).unwrap(), b"correct horse");
@@ -57,7 +49,7 @@ async fn stored_key_decrypts_secret() {
 #[tokio::test]
 async fn server_reads_files_beside_its_log() {
     let data_dir = copy_of(SERVER_DIR);
-    let identity = state_in(&data_dir).await.identity;
+    let identity = replay(data_dir.path(), FIRST_NODE).await.read(|state| state.identity);
     assert!(KeyFiles::below(data_dir.path()).root().unwrap().is_some());
     assert!(LastBackup::below(data_dir.path()).read(identity).is_some());
     assert_eq!(prepare_volume(data_dir.path()).await.unwrap(), []);

@@ -20,16 +20,11 @@ fn assert_has_every_feature(state: &ClusterState) {
 
 #[tokio::test]
 async fn log_restores_same_state() {
-    let data_dir = copy_of("release-3/server");
-    let state_store = replay(data_dir.path(), FIRST_NODE).await;
-    state_store.read(assert_has_every_feature);
-    let digest = fs::read_to_string(data_dir.path().join("digest")).unwrap();
-    assert_eq!(state_store.digest_now().1, digest.trim().parse().unwrap());
-    assert_eq!(prepare_volume(data_dir.path()).await.unwrap(), []);
+    assert_has_every_feature(&verified_state_of("release-3/server").await);
+    assert_eq!(prepare_volume(copy_of("release-3/server").path()).await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn checkpoint_restores_every_feature() {
-    let data_dir = copy_of("release-3/restored");
-    replay(data_dir.path(), FIRST_NODE).await.read(assert_has_every_feature);
+    assert_has_every_feature(&state_of("release-3/restored").await);
 }

@@ -12,11 +12,11 @@ use blixard_api::v1::{
     AnnounceTunnelRequest, AnnounceTunnelResponse, HostMessage, LogLine, LogsRequest, NetworkMapChange,
     ServerMessage, StateDirRequest, StateDirResponse, WatchNetworkRequest,
 };
+use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
-use blixard_core::ports::{BoxStream, Clock as _};
 use blixard_host::ServerAccess as _;
-use blixard_model::{CertificateSerial, ClusterId, LogPosition, NodeAddress, NodeId};
-use blixard_pki::{Authority, Credentials, MutualTls, NodeKey, Subject};
+use blixard_model::{LogPosition, NodeAddress, NodeId};
+use blixard_pki::Authority;
 use blixard_server::ConsoleAccess as _;
 use futures_util::{StreamExt as _, poll, stream};
 use tokio::net::TcpListener;
@@ -28,12 +28,9 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::ClusterAccess;
-use crate::net::cluster::StateGate;
-use crate::system::SystemClock;
 use crate::transport::mesh::Mesh;
 use crate::transport::peer_listener::incoming;
-
-const CLUSTER: ClusterId = ClusterId([7; 16]);
+use crate::transport::peer_listener::tests::{AdmitAll, authority, node};
 
 /// This many lines fill one stream's window (4 MiB). Two full streams fill a connection's window.
 const LINES: u32 = 64;
@@ -126,38 +123,21 @@ impl Consensus for FollowerLog {
     }
 }
 
-/// Admits every node, because the state lists none as removed.
-fn gate() -> Arc<StateGate> {
-    Arc::default()
-}
-
-fn node(authority: &Authority, id: u64) -> MutualTls {
-    let key = NodeKey::generate().unwrap();
-    let subject = Subject { node: NodeId(id), cluster: CLUSTER, serial: CertificateSerial(id), server: true };
-    let certificate = authority.issue(&key.signing_request().unwrap(), subject, SystemClock.wall()).unwrap();
-    let credentials = Credentials::new(&key, &certificate, authority.root()).unwrap();
-    MutualTls::new(authority.root(), &credentials, gate()).unwrap()
-}
-
 /// Node 2's connections to node 1, which listens at `leader`.
 fn access(authority: &Authority, leader: SocketAddr) -> ClusterAccess {
     let (_, tls) = watch::channel(Some(node(authority, 2)));
     let address: NodeAddress = leader.to_string().parse().unwrap();
     let mesh = Mesh::new(tls, Arc::new(move |_| Some(address.clone())));
-    ClusterAccess {
-        node: NodeId(2),
-        socket: PathBuf::new(),
-        log: Arc::new(FollowerLog(watch::channel(Some(NodeId(1))).1)),
-        mesh,
-    }
+    let log = Arc::new(FollowerLog(watch::channel(Some(NodeId(1))).1));
+    ClusterAccess { node: NodeId(2), socket: PathBuf::new(), log, mesh }
 }
 
 #[tokio::test]
 async fn grant_arrives_despite_unread_console_streams() {
-    let authority = Authority::create(CLUSTER, SystemClock.wall()).unwrap();
+    let authority = authority();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let access = access(&authority, listener.local_addr().unwrap());
-    let (incoming, accept) = incoming(listener, node(&authority, 1), gate());
+    let (incoming, accept) = incoming(listener, node(&authority, 1), Arc::new(AdmitAll));
     let emitted = Arc::new(Semaphore::new(0));
     let leader = Leader { emitted: Arc::clone(&emitted) };
     let server = blixard_raft::grpc::configure_server(Server::builder())
