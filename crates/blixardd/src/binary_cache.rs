@@ -28,23 +28,11 @@ const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 enum CacheError {
     #[error("cannot use the token in {} (`cache.token_file`)", .file.display())]
-    Token {
-        file: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+    Token { file: PathBuf, source: io::Error },
     #[error("cannot write the binary cache's public key to {}", .file.display())]
-    PublicKey {
-        file: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+    PublicKey { file: PathBuf, source: io::Error },
     #[error("cannot listen on {listen} (`cache.listen`)")]
-    Listen {
-        listen: SocketAddr,
-        #[source]
-        cause: io::Error,
-    },
+    Listen { listen: SocketAddr, source: io::Error },
 }
 
 pub(crate) struct BinaryCache {
@@ -98,16 +86,16 @@ impl BinaryCache {
         let options = CacheOptions { key_name: self.key_name.clone(), token };
         let cache = Cache::new(Arc::clone(&self.store), Arc::clone(&self.signer), options);
         let file = &self.public_key;
-        let unwritten = |cause| CacheError::PublicKey { file: file.clone(), cause };
+        let unwritten = |source| CacheError::PublicKey { file: file.clone(), source };
         fs::write(file, format!("{}\n", cache.public_key())).map_err(unwritten)?;
         let listen = self.listen;
         let listener = TcpListener::bind(listen).await;
-        Ok((cache, listener.map_err(|cause| CacheError::Listen { listen, cause })?))
+        Ok((cache, listener.map_err(|source| CacheError::Listen { listen, source })?))
     }
 }
 
 fn token(file: &Path) -> Result<String, CacheError> {
-    let failed = |cause: io::Error| CacheError::Token { file: file.to_owned(), cause };
+    let failed = |source: io::Error| CacheError::Token { file: file.to_owned(), source };
     let token = crate::file::read_text(file).map_err(failed)?.trim().to_owned();
     if token.is_empty() {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "the file is empty")));

@@ -10,6 +10,8 @@ mod service;
 
 pub(crate) use install::{CLUSTER_FILES, move_durably, record_recovery};
 pub(crate) use last::LastBackup;
+#[cfg(test)]
+pub(crate) use restore::apply;
 pub(crate) use restore::{RestoreError, RestoreOptions, restore};
 pub(crate) use service::BackupApi;
 

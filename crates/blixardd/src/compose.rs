@@ -6,21 +6,18 @@
 
 mod agent;
 mod api;
-mod copies;
 mod host;
-mod ingress;
 mod leftovers;
 mod live_join;
 mod log;
 mod member;
 mod metrics;
-mod nix;
+mod programs;
 mod remote_api;
 mod replaced;
 mod server;
 mod shutdown;
 mod standard_services;
-mod web;
 
 use blixard_closure::SignerError;
 use blixard_core::model::Role;
@@ -43,7 +40,7 @@ use crate::transport::socket_listener::raise_open_file_limit;
 
 pub(crate) use self::leftovers::no_vms;
 pub(crate) use self::log::{MARKER as LOG_MARKER, write_marker as write_log_marker};
-pub(crate) use self::member::applicant;
+pub(crate) use self::member::{applicant, has_vms_or_peers};
 
 /// Why the daemon failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -57,23 +54,11 @@ pub(crate) enum RunError {
     #[error(
         "cannot read the join token from {file} (`cluster.join_file`); the daemon cannot see /root and /home"
     )]
-    TokenFile {
-        file: String,
-        #[source]
-        cause: std::io::Error,
-    },
+    TokenFile { file: String, source: std::io::Error },
     #[error("cannot use the join token in {file} (`cluster.join_file`)")]
-    TokenInFile {
-        file: String,
-        #[source]
-        cause: JoinTokenError,
-    },
+    TokenInFile { file: String, source: JoinTokenError },
     #[error("cannot use {file}, which holds the token of `blixard cluster join`")]
-    PendingJoin {
-        file: String,
-        #[source]
-        cause: std::io::Error,
-    },
+    PendingJoin { file: String, source: std::io::Error },
     #[error(transparent)]
     StateDir(#[from] StateDirError),
     #[error("cannot join the cluster")]
@@ -87,11 +72,7 @@ pub(crate) enum RunError {
     #[error("cannot open the replicated log")]
     Open(#[from] OpenError),
     #[error("the replicated log is unusable. {hint}")]
-    Damaged {
-        hint: String,
-        #[source]
-        cause: OpenError,
-    },
+    Damaged { hint: String, source: OpenError },
     #[error("the replicated log was written by a newer version of Blixard. {NEWER_DATA_HINT}")]
     Newer(#[source] OpenError),
     #[error("the Raft node stopped")]
@@ -107,17 +88,9 @@ pub(crate) enum RunError {
     #[error(transparent)]
     Socket(#[from] SocketError),
     #[error("cannot listen on {address} (`api.listen`)")]
-    ApiListen {
-        address: blixard_model::NodeAddress,
-        #[source]
-        cause: std::io::Error,
-    },
+    ApiListen { address: blixard_model::NodeAddress, source: std::io::Error },
     #[error("cannot open the audit log in {}", .dir.display())]
-    Audit {
-        dir: std::path::PathBuf,
-        #[source]
-        cause: std::io::Error,
-    },
+    Audit { dir: std::path::PathBuf, source: std::io::Error },
     #[error("the API server stopped")]
     Serve(#[from] tonic::transport::Error),
     /// A basic system call or `/proc` read failed.
@@ -136,7 +109,7 @@ impl RunError {
             | Self::Damaged { .. }
             | Self::Newer(_)
             | Self::StateDir(StateDirError::LeftBehind { .. }) => true,
-            Self::TokenFile { cause, .. } => cause.kind() == std::io::ErrorKind::FileTooLarge,
+            Self::TokenFile { source, .. } => source.kind() == std::io::ErrorKind::FileTooLarge,
             Self::Join(error) => error.is_final(),
             Self::Identity(error) => error.is_final(),
             _ => false,

@@ -1,35 +1,30 @@
 //! The daemon's configuration: keys, defaults and validation.
 
-mod cache;
-mod ceph;
 mod cluster;
 pub(crate) mod directories;
 mod excerpt;
 mod fencing;
 mod limits;
+mod listeners;
 mod log_filter;
-mod metrics;
 mod network;
-mod storage;
 mod traces;
 mod transfer;
 mod units;
-mod web;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use blixard_core::model::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
+use blixard_core::model::{CPU_OVERCOMMIT, GENERATIONS_KEPT, Role, Roles, SharedStorage};
 use blixard_model::definition::{Account, Hypervisor, LABEL_PREFIX, is_pci_address};
 use blixard_model::{NodeAddress, NodeName, TenantName, VolumeName};
 use serde::Deserialize;
 
-pub(crate) use cache::Cache;
 pub(crate) use cluster::Cluster;
 pub(crate) use directories::{SharedDirectory, uses};
 pub(crate) use fencing::Fencing;
 pub(crate) use limits::{Builder, Evaluation, Sources};
-pub(crate) use storage::Storage;
+pub(crate) use listeners::Cache;
 pub(crate) use transfer::Transfer;
 
 /// The configuration file. Unknown keys are rejected.
@@ -50,9 +45,9 @@ pub(crate) struct Config {
     pub(crate) cache: Cache,
     pub(crate) network: network::Network,
     pub(crate) ingress: network::Ingress,
-    pub(crate) metrics: metrics::Metrics,
+    pub(crate) metrics: listeners::Metrics,
     pub(crate) tracing: traces::Tracing,
-    pub(crate) web: web::Web,
+    pub(crate) web: listeners::Web,
     pub(crate) log: Log,
 }
 
@@ -144,10 +139,8 @@ impl Host {
 
     /// This host's shared volumes, in the form in which they are reported to the cluster.
     pub(crate) fn shared(&self) -> BTreeMap<VolumeName, SharedStorage> {
-        let storage = |volume: &SharedVolume| {
-            if volume.fenced { SharedStorage::Fenced } else { SharedStorage::Unfenced }
-        };
-        self.shared_volumes.iter().map(|(name, volume)| (name.clone(), storage(volume))).collect()
+        let storage = |is_fenced| if is_fenced { SharedStorage::Fenced } else { SharedStorage::Unfenced };
+        self.shared_volumes.iter().map(|(name, volume)| (name.clone(), storage(volume.fenced))).collect()
     }
 }
 
@@ -228,33 +221,20 @@ impl Default for Log {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     #[error("cannot read the configuration {}", .file.display())]
-    Read {
-        file: PathBuf,
-        #[source]
-        cause: std::io::Error,
-    },
-    /// The file is not valid TOML.
+    Read { file: PathBuf, source: std::io::Error },
+    /// The file is not valid TOML. `reason` is the parser's message.
     #[error("invalid configuration {}: {reason}", .file.display())]
-    Syntax {
-        file: PathBuf,
-        /// The TOML parser's error message.
-        reason: String,
-    },
-    /// A key is unknown or has an invalid value.
+    Syntax { file: PathBuf, reason: String },
+    /// A key is unknown or has an invalid value. `key` is in dotted form, such as `host.state_dir`.
     #[error("invalid configuration {}: {key}: {reason}", .file.display())]
-    Key {
-        file: PathBuf,
-        /// The invalid configuration key, in dotted form such as `host.state_dir`.
-        key: String,
-        reason: String,
-    },
+    Key { file: PathBuf, key: String, reason: String },
 }
 
 impl Config {
     /// Reads and validates a configuration file.
     pub(crate) fn load(file: &Path) -> Result<Self, ConfigError> {
         let text = crate::file::read_text(file)
-            .map_err(|cause| ConfigError::Read { file: file.to_owned(), cause })?;
+            .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
         Self::parse(file, &text)
     }
 
@@ -314,29 +294,19 @@ impl Config {
         self.transfer.check()?;
         self.cache.check()?;
         self.network.check()?;
-        let is_host = self.node.roles.contains(&Role::Host);
-        ensure(
-            is_host || !self.ingress.enable,
-            "ingress.enable",
-            "needs the role `host`, which has the cluster network",
-        )?;
-        ensure(
-            self.ingress.behind_proxy.is_none_or(|address| address.ip().is_loopback() && address.port() != 0),
-            "ingress.behind_proxy",
-            "must be a loopback address such as 127.0.0.1:8480, because its clients are trusted",
-        )?;
+        self.ingress.check(&node.roles)?;
         self.cluster.check()?;
         self.fencing.check()?;
         ensure_absolute("host.lease_command", host.lease_command.as_deref())?;
         self.tracing.check()?;
         self.storage.check()?;
         directories::check(self)?;
-        self.host.ceph.as_ref().map_or(Ok(()), ceph::check)?;
-        metrics::check(self)?;
+        self.host.ceph.as_ref().map_or(Ok(()), directories::check_ceph)?;
+        listeners::check_metrics(self)?;
         if let Some(device) = host.devices.iter().find(|device| !is_pci_address(device)) {
             return invalid("host.devices", format!("{device:?} is not a PCI address such as 0000:01:00.0"));
         }
-        web::check(self)?;
+        listeners::check_web(self)?;
         let is_server = node.roles.contains(&Role::Server);
         ensure(!node.roles.is_empty(), "node.roles", "must contain at least one role")?;
         if !is_server && node.roles.contains(&Role::Builder) {
@@ -350,10 +320,11 @@ impl Config {
         if let Some(label) = node.labels.keys().find(|label| label.starts_with(LABEL_PREFIX)) {
             return invalid("node.labels", format!("{label}: the prefix blixard/ is reserved"));
         }
+        let reason = "must be between 100, which overcommits nothing, and 1000";
         ensure(
             (100..=1000).contains(&host.memory_overcommit_percent),
             "host.memory_overcommit_percent",
-            "must be between 100, which overcommits nothing, and 1000",
+            reason,
         )?;
         ensure(host.cpu_overcommit >= 1, "host.cpu_overcommit", "must be at least 1")?;
         match self.log.filter.parse::<tracing_subscriber::EnvFilter>() {
@@ -393,6 +364,34 @@ fn describe_types(refusal: &str) -> String {
         ("expected u64", "expected a whole number, 0 or more"),
     ];
     names.iter().fold(refusal.to_owned(), |text, (name, words)| text.replace(name, words))
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Storage {
+    /// Directory for the replicated log, its checkpoints, and the node's identity.
+    pub(crate) data_dir: PathBuf,
+    /// The number of generations that each VM keeps while this server leads.
+    pub(crate) keep_generations: usize,
+    /// Released closures are deleted while the Nix store has less free space than this.
+    pub(crate) gc_below_mib: u64,
+}
+
+impl Default for Storage {
+    fn default() -> Self {
+        Self { data_dir: "/var/lib/blixard".into(), keep_generations: GENERATIONS_KEPT, gc_below_mib: 10_240 }
+    }
+}
+
+impl Storage {
+    pub(crate) fn gc_below_bytes(&self) -> u64 {
+        self.gc_below_mib.saturating_mul(1 << 20)
+    }
+
+    fn check(&self) -> Result<(), InvalidKey> {
+        let is_valid = (1..=GENERATIONS_KEPT).contains(&self.keep_generations);
+        ensure(is_valid, "storage.keep_generations", format!("must be between 1 and {GENERATIONS_KEPT}"))
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ use clap::Args;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
-use crate::{fail, notify};
+use crate::file::ignore_missing;
+use crate::{exit_code, notify};
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArguments {
@@ -44,11 +45,7 @@ pub(crate) enum DrainError {
 /// Shuts down all guests on this host, or allows them to start again.
 pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
     tracing_subscriber::fmt().with_ansi(false).without_time().init();
-    let done = if arguments.up { mark_up() } else { shut_down() };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&error, 1),
-    }
+    exit_code(if arguments.up { mark_up() } else { shut_down() })
 }
 
 /// Extra time allowed for a host shutdown, beyond the longest stop timeout of its VMs.
@@ -61,10 +58,7 @@ fn mark_going_down() -> Result<(), DrainError> {
 }
 
 fn mark_up() -> Result<(), DrainError> {
-    match std::fs::remove_file(GOING_DOWN) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(DrainError::Mark),
-    }
+    ignore_missing(std::fs::remove_file(GOING_DOWN)).map_err(DrainError::Mark)
 }
 
 fn shut_down() -> Result<(), DrainError> {

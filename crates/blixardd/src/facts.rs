@@ -65,9 +65,8 @@ fn cpu(cpuinfo: &str) -> String {
     else {
         return String::new();
     };
-    let details = ["vendor_id", "cpu family", "model", "address sizes", "CPU implementer"]
-        .into_iter()
-        .filter_map(value);
+    let keys = ["vendor_id", "cpu family", "model", "address sizes", "CPU implementer"];
+    let details = keys.into_iter().filter_map(value);
     let parts: Vec<&str> = details.chain(flags.split_whitespace().collect::<BTreeSet<_>>()).collect();
     let Sha256Hash([first, second, third, fourth, ..]) = Sha256Hash::of(parts.join(" ").as_bytes());
     let model: String = model.chars().take(CPU_MODEL_MAX).collect();
@@ -149,20 +148,19 @@ fn disk_mib(state_dir: &Path) -> Option<u64> {
         blixard_storage::DiskCopies::snapshot_dirs(state_dir).into_iter().chain([state_dir.join("vms")]);
     // With reflinks, the blocks of a snapshot are counted twice.
     let shares = blixard_storage::DiskVolumes::new(state_dir).shares_mib() << 20;
-    let has = dirs
-        .fold(space.free.saturating_add(shares), |sum, dir| sum.saturating_add(used(&dir, DEPTH_MAX)))
-        .min(space.whole);
-    Some(has.saturating_sub(space.reserve_beside_volumes()) >> 20)
+    let used_bytes = dirs.map(|dir| used(&dir, DEPTH_MAX)).fold(shares, u64::saturating_add);
+    let capacity = space.free.saturating_add(used_bytes).min(space.whole);
+    Some(capacity.saturating_sub(space.reserve_beside_volumes()) >> 20)
 }
 
-fn used(dir: &Path, deep: usize) -> u64 {
+fn used(dir: &Path, depth: usize) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.flatten().filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
         if metadata.is_dir() {
             // No record reserves the space of a copied share.
             let is_share = entry.path().extension().is_some_and(|end| end == "files");
-            return deep.checked_sub(1).filter(|_| !is_share).map(|deep| used(&entry.path(), deep));
+            return (depth > 0 && !is_share).then(|| used(&entry.path(), depth - 1));
         }
         metadata.is_file().then(|| metadata.blocks() * BLOCK_BYTES)
     });
@@ -176,11 +174,11 @@ fn hypervisors(path: &str, machine: &str) -> BTreeSet<Hypervisor> {
         Hypervisor::Kvmtool => "lkvm".to_owned(),
         other => other.name().to_owned(),
     };
-    let is_there = |hypervisor: &Hypervisor| {
+    let is_installed = |hypervisor: &Hypervisor| {
         let program = program(*hypervisor);
         path.split(':').filter(|dir| !dir.is_empty()).any(|dir| is_program(&Path::new(dir).join(&program)))
     };
-    Hypervisor::ALL.into_iter().filter(|hypervisor| is_supported(*hypervisor)).filter(is_there).collect()
+    Hypervisor::ALL.into_iter().filter(|hypervisor| is_supported(*hypervisor)).filter(is_installed).collect()
 }
 
 fn is_program(file: &Path) -> bool {
@@ -215,10 +213,8 @@ mod tests {
     fn host_keeps_memory_for_itself_by_default() {
         assert_eq!([1024, 8192, 65_536].map(default_reserve_mib), [256, 512, 2048]);
         let installed_mib = installed_memory_mib();
-        assert_eq!(
-            offered_memory_mib(&Config::default()),
-            installed_mib - default_reserve_mib(installed_mib)
-        );
+        let offered_mib = offered_memory_mib(&Config::default());
+        assert_eq!(offered_mib, installed_mib - default_reserve_mib(installed_mib));
     }
 
     #[test]

@@ -33,10 +33,8 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(TEXT_MAX_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > TEXT_MAX_BYTES {
-        return Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            "the file is larger than the limit of 1 MiB",
-        ));
+        let problem = "the file is larger than the limit of 1 MiB";
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, problem));
     }
     String::from_utf8(bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8 text"))
@@ -64,6 +62,11 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result
         ))),
         Ordering::Less => Err(io::Error::other(format!("unknown format version {found}"))),
     }
+}
+
+/// Treats the removal or the renaming of a file that does not exist as a success.
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Writes a JSON file atomically and durably.

@@ -30,8 +30,7 @@ impl NodeFile {
 
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(NODE_FILE);
-        let found = file::read(&path, Self::VERSION);
-        found.map_err(IdentityError::node_file("read", &path))
+        file::read(&path, Self::VERSION).map_err(IdentityError::node_file("read", &path))
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), IdentityError> {
@@ -46,19 +45,10 @@ const NODE_FILE: &str = "node.json";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
     #[error("cannot create the data directory {}", .path.display())]
-    DataDir {
-        path: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+    DataDir { path: PathBuf, source: io::Error },
+    /// `step` is the file operation that failed, as a verb.
     #[error("cannot {step} the node identity file {}", .path.display())]
-    NodeFile {
-        /// The file operation that failed, as a verb phrase for the error message.
-        step: &'static str,
-        path: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+    NodeFile { step: &'static str, path: PathBuf, source: io::Error },
     #[error(
         "cannot join: this node already has its own cluster, with VMs, volumes or other nodes. To discard \
          that cluster, start blixardd without the token (`cluster.join_file` in its configuration, \
@@ -79,18 +69,14 @@ pub(crate) enum IdentityError {
         .roots.display(), .data_dir.display()
     )]
     Roots { roots: PathBuf, data_dir: PathBuf },
+    /// `register` is the directory in which the host records its volumes.
     #[error(
         "the directory {} lists volumes that the data directory {} has no record of. Check that the data \
          directory's disk is mounted. To start from scratch, first move {0} and the images in {} to another \
          directory. Keep the images, because they hold the VMs' data; `blixard volume import` reads them",
         .register.display(), .data_dir.display(), .images.display()
     )]
-    Volumes {
-        /// The directory in which the host records its volumes.
-        register: PathBuf,
-        images: PathBuf,
-        data_dir: PathBuf,
-    },
+    Volumes { register: PathBuf, images: PathBuf, data_dir: PathBuf },
     #[error(
         "the directory {} holds the keys of a cluster whose Raft log is not in the data directory {}. Check \
          that the data directory's disk is mounted. If a join was interrupted, start blixardd with the token \
@@ -163,7 +149,7 @@ impl IdentityError {
 
     fn node_file(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_owned();
-        move |cause| Self::NodeFile { step, path, cause }
+        move |source| Self::NodeFile { step, path, source }
     }
 }
 
@@ -204,7 +190,7 @@ pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
 pub(crate) fn prepare_data_dir(path: &Path) -> Result<(), IdentityError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|cause| IdentityError::DataDir { path: path.to_owned(), cause })
+    made.map_err(|source| IdentityError::DataDir { path: path.to_owned(), source })
 }
 
 /// The node's name: the configured one, or the first label of the host name.
@@ -245,19 +231,17 @@ mod tests {
         check_certificate(NodeId(3), dir.path()).unwrap();
         let refused = check_certificate(FIRST_NODE, dir.path()).unwrap_err();
         assert!(refused.is_final());
-        assert!(
-            refused.to_string().contains("belongs to node 3, but `node.json` is missing or differs"),
-            "{refused}"
-        );
+        let text = refused.to_string();
+        assert!(text.contains("belongs to node 3, but `node.json` is missing or differs"), "{text}");
     }
 
     /// With the token, the daemon exits before the operator can delete anything.
     #[test]
     fn in_use_error_says_to_remove_token_first() {
-        let told = IdentityError::InUse("/var/lib/blixard".into()).to_string();
-        let without = told.find("without the token (`cluster.join_file`").unwrap();
-        assert!(told.contains("services.blixard.join.tokenFile"), "{told}");
-        assert!(without < told.find("delete its VMs and volumes").unwrap(), "{told}");
+        let text = IdentityError::InUse("/var/lib/blixard".into()).to_string();
+        let without = text.find("without the token (`cluster.join_file`").unwrap();
+        assert!(text.contains("services.blixard.join.tokenFile"), "{text}");
+        assert!(without < text.find("delete its VMs and volumes").unwrap(), "{text}");
     }
 
     #[test]

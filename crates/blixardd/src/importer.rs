@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use blixard_closure::{ImporterCommand, ImporterOptions, isolate, run_importer};
 use clap::Args;
 
-use crate::fail;
+use crate::{exit_code, fail};
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArguments {
@@ -37,10 +37,7 @@ pub(crate) fn main(arguments: &ImportArguments) -> ExitCode {
     }
     let ImportArguments { nix_store, nix_daemon } = arguments;
     let options = ImporterOptions { nix_store: nix_store.clone(), nix_daemon: nix_daemon.clone() };
-    match run_importer(&options, std::io::stdin().lock(), std::io::stdout().lock()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&error, 1),
-    }
+    exit_code(run_importer(&options, std::io::stdin().lock(), std::io::stdout().lock()))
 }
 
 #[cfg(test)]

@@ -142,8 +142,7 @@ pub fn main() -> ExitCode {
 
 fn serve_dns(gateway: std::net::Ipv4Addr) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let served = runtime.and_then(|runtime| runtime.block_on(blixard_network::dns::serve(gateway)));
-    exit_code(served)
+    exit_code(runtime.and_then(|runtime| runtime.block_on(blixard_network::dns::serve(gateway))))
 }
 
 fn read_files(extracts: bool) -> std::io::Result<()> {
@@ -151,7 +150,7 @@ fn read_files(extracts: bool) -> std::io::Result<()> {
     blixard_storage::read_files(&std::io::stdin().as_fd().try_clone_to_owned()?.into(), &path, extracts)
 }
 
-fn exit_code(result: std::io::Result<()>) -> ExitCode {
+fn exit_code(result: Result<(), impl Error>) -> ExitCode {
     result.map_or_else(|error| fail(&error, 1), |()| ExitCode::SUCCESS)
 }
 
@@ -168,10 +167,8 @@ fn restart() -> std::io::Error {
 fn fail(error: &dyn Error, code: u8) -> ExitCode {
     let mut out = std::io::stderr().lock();
     let _ = writeln!(out, "blixardd: error: {error}");
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let _ = writeln!(out, "  caused by: {error}");
-        cause = error.source();
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+        let _ = writeln!(out, "  caused by: {cause}");
     }
     ExitCode::from(code)
 }

@@ -10,7 +10,6 @@
 mod api;
 pub mod cluster;
 mod endpoint;
-mod ingress;
 mod lease;
 pub mod node;
 mod samples;
@@ -24,8 +23,8 @@ mod usage;
 
 pub use api::ApiMetrics;
 pub use endpoint::{Endpoint, Sources};
-pub use ingress::ProxySource;
 pub use lease::MeteredWatchdog;
+pub use node::ProxySource;
 pub use prometheus_client::registry::Registry;
 pub use samples::{SampleSource, Samples};
 pub use targets::{ListNodes, Targets};

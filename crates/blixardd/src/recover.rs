@@ -65,31 +65,29 @@ enum RecoverError {
 /// Prints the effects of a recovery, and performs it if confirmed.
 pub(crate) fn main(config: &Config, arguments: &RecoverArguments) -> ExitCode {
     let replacement = KeyFiles::below(&config.storage.data_dir).replacement().ok().flatten();
-    match recover(config, arguments) {
-        Ok(summary) => {
-            let mut out = std::io::stdout().lock();
-            if let Some(RecoveryNotice { survivor, .. }) = replacement {
-                let _ = writeln!(
-                    out,
-                    "Warning: the cluster was already recovered on {survivor}. Recovering here discards every change since \
+    let summary = match recover(config, arguments) {
+        Ok(summary) => summary,
+        Err(error) => return fail(&error, 1),
+    };
+    let mut out = std::io::stdout().lock();
+    if let Some(RecoveryNotice { survivor, .. }) = replacement {
+        let _ = writeln!(
+            out,
+            "Warning: the cluster was already recovered on {survivor}. Recovering here discards every change since \
                      then. {survivor} may not learn of that, so keep its blixardd from starting until you have run \
                      `blixardd rejoin` there."
-                );
-            }
-            let _ = write!(out, "{summary}");
-            let (heading, last) = if arguments.confirm {
-                ("Recovery complete. Next steps:", "")
-            } else {
-                (
-                    "Steps after the recovery:",
-                    "\nNothing was changed. Run again with --confirm to make this server the only member.\n",
-                )
-            };
-            let _ = write!(out, "\n{heading}\n  {}\n{last}", summary.next_steps().join("\n  "));
-            if arguments.confirm { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNCONFIRMED) }
-        }
-        Err(error) => fail(&error, 1),
+        );
     }
+    let _ = write!(out, "{summary}");
+    let steps = summary.next_steps().join("\n  ");
+    if arguments.confirm {
+        let _ = writeln!(out, "\nRecovery complete. Next steps:\n  {steps}");
+        return ExitCode::SUCCESS;
+    }
+    let _ = writeln!(out, "\nSteps after the recovery:\n  {steps}\n");
+    let _ =
+        writeln!(out, "Nothing was changed. Run again with --confirm to make this server the only member.");
+    ExitCode::from(EXIT_UNCONFIRMED)
 }
 
 fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, RecoverError> {
@@ -116,12 +114,8 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
         let encode = |command| {
             encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at: now, by: None, command })
         };
-        let entries = recovery
-            .commands()
-            .into_iter()
-            .chain(recovery.end_of_quarantine(term))
-            .map(encode)
-            .collect::<Result<Vec<_>, _>>()?;
+        let commands = recovery.commands().into_iter().chain(recovery.end_of_quarantine(term));
+        let entries = commands.map(encode).collect::<Result<Vec<_>, _>>()?;
         Ok((recovery, entries))
     };
     let mut planned = None;

@@ -82,19 +82,13 @@ impl fmt::Display for Volumes {
 }
 
 pub(crate) fn main(config: &Config, arguments: &RejoinArguments) -> ExitCode {
-    tracing_subscriber::fmt()
-        .with_ansi(false)
-        .without_time()
-        .with_target(false)
-        .with_writer(io::stderr)
-        .init();
+    let log = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false);
+    log.with_writer(io::stderr).init();
     match rejoin(config, &arguments.token) {
         Ok(volumes) => {
             let volumes = volumes.map_or_default(|volumes| volumes.to_string());
-            let _ = writeln!(
-                io::stdout(),
-                "{volumes}This node has rejoined. Next step:\n  systemctl start blixardd"
-            );
+            let next_step = "This node has rejoined. Next step:\n  systemctl start blixardd";
+            let _ = writeln!(io::stdout(), "{volumes}{next_step}");
             ExitCode::SUCCESS
         }
         Err(error) => fail(&error, 1),
@@ -131,12 +125,8 @@ async fn join_into(
     let credentials = KeyFiles::below(&config.storage.data_dir).credentials()?;
     let former = credentials.ok_or(RejoinError::NoMember)?.identity();
     let request = |dry_run| {
-        let rejoin = Rejoin {
-            cluster_id: former.cluster.0.to_vec().into(),
-            node: former.node.0,
-            dry_run,
-            serial: former.serial.0,
-        };
+        let cluster_id = former.cluster.0.to_vec().into();
+        let rejoin = Rejoin { cluster_id, node: former.node.0, dry_run, serial: former.serial.0 };
         applicant(config).map(|applicant| Applicant { rejoin: Some(rejoin), ..applicant })
     };
     prepare_data_dir(staging)?;
@@ -161,10 +151,9 @@ fn exchange_files(staging: &Path, data_dir: &Path) -> Result<(), RejoinError> {
     if KeyFiles::below(staging).dir().exists() {
         let aside = data_dir.join(format!("before-rejoin-{}", SystemClock.wall().0));
         prepare_data_dir(&aside)?;
-        CLUSTER_FILES
-            .iter()
-            .chain(&[LOG_MARKER])
-            .try_for_each(|name| move_durably(name, data_dir, &aside))?;
+        for name in CLUSTER_FILES.into_iter().chain([LOG_MARKER]) {
+            move_durably(name, data_dir, &aside)?;
+        }
     }
     CLUSTER_FILES.iter().try_for_each(|name| move_durably(name, staging, data_dir))?;
     Ok(fs::remove_dir_all(staging)?)

@@ -34,14 +34,11 @@ pub(crate) fn check(data_dir: &Path, state_dir: &Path) -> Result<(), StateDirErr
         before.iter().map(|(id, _)| id).find(|id| now.iter().all(|(known, _)| known != *id)).cloned();
     let volume = if is_established { None } else { unregistered };
     let volume = volume.or_else(|| DiskVolumes::new(state_dir).left_in(old));
-    let has_snapshots = |dir| {
-        DiskCopies::snapshot_dirs(dir)
-            .iter()
-            .any(|dir| fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some()))
-    };
+    let has_entries = |dir: &PathBuf| fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    let has_snapshots = |dir| DiskCopies::snapshot_dirs(dir).iter().any(has_entries);
+    let has_left_snapshots = has_snapshots(old) && !has_snapshots(state_dir);
     let snapshot =
-        (has_snapshots(old) && !has_snapshots(state_dir) && (before.is_empty() || !is_established))
-            .then(|| "a snapshot".to_owned());
+        (has_left_snapshots && (before.is_empty() || !is_established)).then(|| "a snapshot".to_owned());
     if let Some(data) = volume.map(|volume| format!("volume {volume}")).or(snapshot) {
         return Err(StateDirError::LeftBehind { data, old: old.to_owned(), new: state_dir.to_owned() });
     }

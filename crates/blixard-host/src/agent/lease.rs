@@ -57,31 +57,27 @@ enum FeedError {
     /// The marker file that blocks VM starts without a lease cannot be updated. Without the file, a pending VM start
     /// that has no lease could still run.
     #[error("cannot update the lease marker in {dir}")]
-    Mark {
-        dir: String,
-        #[source]
-        cause: std::io::Error,
-    },
+    Mark { dir: String, source: std::io::Error },
 }
 
 /// Sends a deadline to the lease watchdog. Before the first one, writes the marker that stops VMs from starting without
 /// a lease.
 async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
-    let failed = |cause| FeedError::Mark { dir: host.layout.epochs_dir.clone(), cause };
+    let failed = |source| FeedError::Mark { dir: host.layout.epochs_dir.clone(), source };
     let first = match until {
         Until::At(_) => epoch_tombstone::leased(host.files()).await,
         Until::Endless => Ok(false),
     };
     let first = match first {
         Ok(first) => first,
-        Err(cause) => return Fed { until, held: Err(failed(cause)), first: false },
+        Err(source) => return Fed { until, held: Err(failed(source)), first: false },
     };
     let mut held = host.watchdog.hold(until).await.map_err(FeedError::from);
     if held.is_err()
         && until == Until::Endless
-        && let Err(cause) = epoch_tombstone::not_leased(host.files()).await
+        && let Err(source) = epoch_tombstone::not_leased(host.files()).await
     {
-        held = Err(failed(cause));
+        held = Err(failed(source));
     }
     let reading = reading.filter(|_| until != Until::Endless);
     if let Err(error) = clocks::save(host.files(), reading).await {

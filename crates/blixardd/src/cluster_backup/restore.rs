@@ -25,6 +25,7 @@ use blixard_server::StateStore;
 use super::encryption::{self, decrypt};
 use super::format::{self, Backup, StoredAuthority};
 use super::install::{Keys, install};
+use crate::compose::has_vms_or_peers;
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, new_node_name};
 use crate::system::KernelEntropy;
@@ -159,15 +160,12 @@ fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
     let Backup { header, state } = Backup::decode(&decrypt(read(options.file)?, options.identity)?)?;
     let state_store = StateStore::default();
     state_store.restore(&state)?;
-    let authority = match header.authority {
-        Some(StoredAuthority { certificate_der, key_pem }) => {
-            Some(Authority::load(Root::new(certificate_der)?, &key_pem)?)
-        }
-        None => None,
-    };
-    if authority.as_ref().map(|ca| ca.root().fingerprint())
-        != state_store.read(|state| state.registry.authority)
-    {
+    let mut authority = None;
+    if let Some(StoredAuthority { certificate_der, key_pem }) = header.authority {
+        authority = Some(Authority::load(Root::new(certificate_der)?, &key_pem)?);
+    }
+    let fingerprint = authority.as_ref().map(|ca| ca.root().fingerprint());
+    if fingerprint != state_store.read(|state| state.registry.authority) {
         return Err("the file's CA does not belong to its cluster".into());
     }
     let cluster = header.cluster_key.iter().chain(&header.other_keys).map(|key| ClusterKey::from_hex(key));
@@ -197,17 +195,12 @@ fn check_machine(config: &Config) -> Result<(), RestoreError> {
         }
         Err(error) => return Err(RestoreError::Log(data_dir.clone(), Box::new(error))),
     }
-    let is_empty = state_store.read(|state| {
-        state.vms.is_empty()
-            && state.volumes.is_empty()
-            && state.abandoned.is_empty()
-            && state.nodes.len() <= 1
-    });
+    let is_empty = state_store.read(|state| !has_vms_or_peers(state));
     if is_empty { Ok(()) } else { Err(RestoreError::InUse(data_dir.clone())) }
 }
 
 /// Applies a command to the restored cluster state as the next log entry, and fails if the command is rejected.
-pub(super) fn apply(state_store: &StateStore, command: Command, at: UnixMillis) -> Result<(), Cause> {
+pub(crate) fn apply(state_store: &StateStore, command: Command, at: UnixMillis) -> Result<(), Cause> {
     let last = state_store.read(|state| state.applied);
     let entry = encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at, by: None, command })?;
     let outcome = state_store.apply(LogPosition { index: last.index + 1, ..last }, &entry)?;

@@ -12,6 +12,7 @@ use blixard_core::schedule::backups::is_due;
 use blixard_core::schedule::upkeep;
 use blixard_core::time::UnixMillis;
 use blixard_model::chain;
+use blixard_server::Server;
 use blixard_server::leader::duties::Duty;
 use blixard_storage::Restic;
 use tonic::Status;
@@ -37,49 +38,41 @@ async fn run(api: BackupApi, restic: Restic) -> Result<(), Status> {
             })
         };
         if server.state.read(due) {
-            let result = back_up(&api, &restic).await;
-            if let Err(reason) = &result {
-                tracing::warn!(reason, "the cluster's scheduled backup has failed");
-            }
-            let retention =
-                result.as_ref().ok().map(|(_, error)| DataCommand::EndClusterRetention(error.clone()));
-            let proposer = server.proposer();
-            for command in
-                [DataCommand::EndClusterBackup(result.map(|(taken, _)| taken))].into_iter().chain(retention)
-            {
-                proposer.propose(proposer.fresh_request(), Command::Data(command)).await?;
+            match back_up(&api, &restic).await {
+                Ok((taken, retention_error)) => {
+                    propose(server, DataCommand::EndClusterBackup(Ok(taken))).await?;
+                    propose(server, DataCommand::EndClusterRetention(retention_error)).await?;
+                }
+                Err(reason) => {
+                    tracing::warn!(reason, "the cluster's scheduled backup has failed");
+                    propose(server, DataCommand::EndClusterBackup(Err(reason))).await?;
+                }
             }
         }
-        check_if_due(&api, &restic).await?;
+        check_if_due(server, &restic).await?;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn check_if_due(BackupApi { server, .. }: &BackupApi, restic: &Restic) -> Result<(), Status> {
+async fn check_if_due(server: &Server, restic: &Restic) -> Result<(), Status> {
     let at = server.clock.wall();
     let due = server.state.read(|state| {
         let (tenant, repository) = state.data.policy.cluster_repository()?;
         let backups = &state.data.cluster_backup;
         let status = state.data.upkeep.get(&repository.url);
         let is_due = backups.last.is_some() && upkeep::is_check_due(repository, status, backups.since, at);
-        is_due.then(|| {
-            (
-                tenant,
-                repository.clone(),
-                BackupQuery::Check {
-                    part: upkeep::next_part(repository, status),
-                    parts: repository.check.parts,
-                },
-            )
-        })
+        is_due.then(|| (tenant, repository.clone(), upkeep::next_part(repository, status)))
     });
-    let Some((tenant, repository, query)) = due else { return Ok(()) };
+    let Some((tenant, repository, part)) = due else { return Ok(()) };
+    let query = BackupQuery::Check { part, parts: repository.check.parts };
     let access = server.open_repository(&tenant, repository).await?;
     let attempt = Attempt { at, error: restic.query(&access, &query).await.err().map(|error| chain(&error)) };
-    let (proposer, command) = (
-        server.proposer(),
-        DataCommand::EndUpkeep { key: access.repository.url, task: UpkeepTask::Check, attempt },
-    );
+    let key = access.repository.url;
+    propose(server, DataCommand::EndUpkeep { key, task: UpkeepTask::Check, attempt }).await
+}
+
+async fn propose(server: &Server, command: DataCommand) -> Result<(), Status> {
+    let proposer = server.proposer();
     Ok(proposer.propose(proposer.fresh_request(), Command::Data(command)).await.map(drop)?)
 }
 
@@ -109,10 +102,8 @@ async fn back_up(api: &BackupApi, restic: &Restic) -> Result<(UnixMillis, Option
     });
     let (tenant, repository, upload) = found.ok_or("the policy no longer has `backup`")?;
     let repository = server.open_repository(&tenant, repository).await.map_err(reason)?;
-    let result = restic
-        .back_up_secret(&repository, HOST, (FILE, &file), &upload)
-        .await
-        .map_err(|error| chain(&error))?;
+    let result = restic.back_up_secret(&repository, HOST, (FILE, &file), &upload).await;
+    let result = result.map_err(|error| chain(&error))?;
     api.last_backup.record(server.state.read(|state| state.identity), taken);
     tracing::info!(warning = result.warning, "backed up the cluster");
     Ok((taken, result.warning))

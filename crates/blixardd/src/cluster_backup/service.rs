@@ -46,7 +46,7 @@ impl BackupApi {
             keys.push(ClusterKey::clone(&*server.key(fingerprint).await?));
         }
         let work = move || create(&state_store, authority.as_deref(), &keys, created, &recipients);
-        let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
+        let (summary, file) = blocking(work).await??;
         Ok((created, summary, file))
     }
 }
@@ -60,28 +60,20 @@ impl BackupService for BackupApi {
         let CreateBackupRequest { recipients, unencrypted } = request.into_inner();
         if recipients.is_empty() && !unencrypted {
             let last_backup = self.last_backup.clone();
-            tokio::task::spawn_blocking(move || last_backup.record_refusal())
-                .await
-                .map_err(|error| internal(&error))?;
-            let status = Status::invalid_argument("the backup would not be encrypted");
-            return Err(with_hint(
-                status,
-                "pass `--recipient` with a public key from `age-keygen`, or `--unencrypted`",
-            ));
+            blocking(move || last_backup.record_refusal()).await?;
+            let hint = "pass `--recipient` with a public key from `age-keygen`, or `--unencrypted`";
+            return Err(with_hint(Status::invalid_argument("the backup would not be encrypted"), hint));
         }
         let (created, summary, file) = self.make(recipients).await?;
         let (identity, last_backup) =
             (self.server.state.read(|state| state.identity), self.last_backup.clone());
-        tokio::task::spawn_blocking(move || last_backup.record(identity, created))
-            .await
-            .map_err(|error| internal(&error))?;
+        blocking(move || last_backup.record(identity, created)).await?;
         tracing::info!(revision = summary.revision, "created a backup");
         let mut summary = Some(summary);
         let message =
             |chunk: &[u8]| CreateBackupResponse { summary: summary.take(), chunk: chunk.to_vec().into() };
-        Ok(Response::new(tokio_stream::iter(
-            file.chunks(CHUNK_BYTES).map(message).map(Ok).collect::<Vec<_>>(),
-        )))
+        let messages: Vec<_> = file.chunks(CHUNK_BYTES).map(message).map(Ok).collect();
+        Ok(Response::new(tokio_stream::iter(messages)))
     }
 }
 
@@ -158,10 +150,12 @@ fn stored_authority(
         let status = Status::unavailable("this server does not have the cluster's CA key yet");
         return Err(with_hint(status, "retry in a few seconds, or run the command on another server"));
     };
-    Ok(Some(StoredAuthority {
-        certificate_der: authority.root().der().to_vec(),
-        key_pem: authority.key_pem(),
-    }))
+    let certificate_der = authority.root().der().to_vec();
+    Ok(Some(StoredAuthority { certificate_der, key_pem: authority.key_pem() }))
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))
 }
 
 fn internal(error: &(dyn std::error::Error + 'static)) -> Status {

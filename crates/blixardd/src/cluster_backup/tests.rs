@@ -14,6 +14,7 @@ use blixard_model::{CertificateSerial, ClusterId, NodeId, chain};
 use blixard_pki::{Authority, ClusterKey, KeyFiles};
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::{LocalUser, StateStore};
+use tonic::Code;
 
 use super::restore::apply;
 use super::{RestoreOptions, format, service};
@@ -30,9 +31,8 @@ fn cluster(nodes: u64) -> (StateStore, Option<Authority>) {
     run(Command::InitCluster { cluster: CLUSTER, machine_version: SUPPORTED_VERSIONS.newest });
     let authority = (nodes > 1).then(|| Authority::create(CLUSTER, NOW).unwrap());
     if let Some(authority) = &authority {
-        run(Command::Membership(MembershipCommand::AdoptAuthority {
-            fingerprint: authority.root().fingerprint(),
-        }));
+        let fingerprint = authority.root().fingerprint();
+        run(Command::Membership(MembershipCommand::AdoptAuthority { fingerprint }));
     }
     for node in (1..=nodes).map(NodeId) {
         let (name, roles) = (format!("n{node}").parse().unwrap(), [Role::Server, Role::Host].into());
@@ -208,12 +208,9 @@ fn only_backup_with_cluster_key_has_format_2() {
     let version = |file: &[u8]| file[59];
     assert_eq!(version(&backup(1, &[])), 1);
     let (state_store, key) = (cluster(1).0, ClusterKey::generate().unwrap());
-    apply(&state_store, Command::Secret(SecretCommand::AdoptKey { fingerprint: key.fingerprint() }), NOW)
-        .unwrap();
-    assert_eq!(
-        service::create(&state_store, None, &[], NOW, &[]).unwrap_err().code(),
-        tonic::Code::Unavailable
-    );
+    let adopt = SecretCommand::AdoptKey { fingerprint: key.fingerprint() };
+    apply(&state_store, Command::Secret(adopt), NOW).unwrap();
+    assert_eq!(service::create(&state_store, None, &[], NOW, &[]).unwrap_err().code(), Code::Unavailable);
     let file = service::create(&state_store, None, std::slice::from_ref(&key), NOW, &[]).unwrap().1;
     assert_eq!(version(&file), 2);
     assert_eq!(format::Backup::decode(&file).unwrap().header.cluster_key, Some(key.to_hex()));
@@ -244,10 +241,7 @@ fn backup_during_a_rotation_restores_every_key_in_use() {
 
 #[test]
 fn server_without_ca_key_refuses_backup() {
-    assert_eq!(
-        service::create(&cluster(2).0, None, &[], NOW, &[]).unwrap_err().code(),
-        tonic::Code::Unavailable
-    );
+    assert_eq!(service::create(&cluster(2).0, None, &[], NOW, &[]).unwrap_err().code(), Code::Unavailable);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use blixard_network::{LinuxNetwork, NetworkSettings};
 use blixard_nix::NixCli;
 use blixard_storage::Restic;
 
-use super::RunError;
+use super::{RunError, programs};
 use crate::config::Config;
 use crate::identity::node_name;
 use crate::net::cluster::ClosureAccess;
@@ -54,8 +54,8 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
     let AgentDeps { node, servers, mesh, systemd, nix, clock, uploads, restic, proxy, .. } = deps;
     let dial = Arc::new(move |node| mesh.dial_bulk(node));
     let links = MoveLinks::new(dial, crate::net::cluster::caller, uploads, closures.pace());
-    let volumes = super::copies::volumes(config, &systemd);
-    let ceph = super::copies::ceph(config, &systemd);
+    let volumes = programs::volumes(config, &systemd);
+    let ceph = programs::ceph(config, &systemd);
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
@@ -71,7 +71,7 @@ pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> 
         watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
         hypervisor: Arc::new(Qmp::default()),
         sleep_inhibitor: Arc::new(Logind::new(&systemd)),
-        operations: super::copies::operations(config, &systemd, volumes.clone(), restic, links, ceph.clone())
+        operations: programs::operations(config, &systemd, volumes.clone(), restic, links, ceph.clone())
             .with_guests(guests.clone()),
         rbd: ceph.map(|ceph| ceph as _),
         units: systemd,
@@ -108,12 +108,8 @@ fn network(
         peers: config.cluster.peers.clone(),
         program: std::env::current_exe()?,
     };
-    Ok(ClusterNetwork::new(
-        node,
-        config.network.lan.clone(),
-        Arc::new(LinuxNetwork::new(settings, systemd)),
-        proxy,
-    ))
+    let kernel = Arc::new(LinuxNetwork::new(settings, systemd));
+    Ok(ClusterNetwork::new(node, config.network.lan.clone(), kernel, proxy))
 }
 
 /// The paths and devices that this host uses for VMs.
@@ -138,10 +134,8 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
 fn accounts(layout: &HostLayout) -> UserRecords {
     let accounts = UserRecords::new(layout.vms_dir());
     if let Err(error) = accounts.check() {
-        tracing::error!(
-            error = chain(&error),
-            "VMs without an account in their spec cannot run on this host"
-        );
+        let error = chain(&error);
+        tracing::error!(error, "VMs without an account in their spec cannot run on this host");
     }
     accounts
 }

@@ -4,17 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_api::v1::backup_service_server::BackupServiceServer;
-use blixard_api::v1::host_service_server::HostServiceServer;
+use blixard_api::v1::console_service_server::ConsoleServiceServer;
 use blixard_api::v1::join_service_server::{JoinService, JoinServiceServer};
 use blixard_api::v1::local_service_server::LocalServiceServer;
 use blixard_closure::ClosureServer;
-use blixard_host::{Host, console, guest, import};
+use blixard_host::console::{self, ConsoleApi};
+use blixard_host::{Host, guest, import};
 use blixard_linux::systemd::Journalctl;
 use blixard_model::NodeAddress;
 use blixard_raft::RaftNode;
 use blixard_server::{Gate, Listener, NotificationService, Server, Services, StoreService};
 use tonic::service::interceptor::InterceptedService;
-use tonic::service::{InterceptorLayer, Routes};
+use tonic::service::{Interceptor, InterceptorLayer, Routes};
 use tonic::transport::server::Router;
 
 use super::RunError;
@@ -29,6 +30,51 @@ use crate::transport::socket_listener::incoming;
 /// names.
 const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
+/// The services about this node's own VMs. On a node that is not a host, they have none.
+#[derive(Clone)]
+pub(super) struct HostApis {
+    pub(super) agent: Option<Host>,
+    pub(super) state_dir: PathBuf,
+    pub(super) usage: UsageService,
+}
+
+impl HostApis {
+    /// Adds the services that only servers call, for the callers that `admit` accepts.
+    fn add_internal(
+        &self,
+        routes: Routes,
+        admit: impl Interceptor + Clone + Send + Sync + 'static,
+    ) -> Routes {
+        let (guests, network, operations) =
+            self.agent.clone().map_or_default(|host| (host.guests, host.network, host.operations));
+        routes
+            .add_service(InterceptedService::new(operations.service(), admit.clone()))
+            .add_service(InterceptedService::new(operations.file_service(), admit.clone()))
+            .add_service(InterceptedService::new(guest::service(guests), admit.clone()))
+            .add_service(InterceptedService::new(network.service(), admit.clone()))
+            .add_service(InterceptedService::new(self.usage.clone(), admit))
+    }
+
+    fn consoles(&self) -> ConsoleServiceServer<ConsoleApi> {
+        console::service(Arc::new(Journalctl::new("journalctl")), &self.state_dir)
+    }
+
+    /// Adds the services that every node offers to the others.
+    pub(super) fn add_for_nodes(
+        &self,
+        routes: Routes,
+        closures: ClosureServer,
+        servers_only: impl Interceptor + Clone + Send + Sync + 'static,
+    ) -> Routes {
+        let operations = self.agent.as_ref().map_or_default(|host| host.operations.clone());
+        self.add_internal(routes, servers_only.clone())
+            .add_service(InterceptedService::new(self.consoles(), servers_only))
+            .add_service(operations.move_service())
+            .add_service(closures.block_service())
+            .add_service(closures.service())
+    }
+}
+
 /// The parts that the listeners share.
 #[derive(Clone)]
 pub(super) struct Apis {
@@ -38,9 +84,7 @@ pub(super) struct Apis {
     pub(super) services: Services,
     pub(super) stores: StoreService,
     pub(super) notifications: NotificationService,
-    pub(super) agent: Option<Host>,
-    pub(super) state_dir: PathBuf,
-    pub(super) usage: UsageService,
+    pub(super) host: HostApis,
     pub(super) last_backup: LastBackup,
 }
 
@@ -81,31 +125,23 @@ impl Apis {
         self.for_users()
             .add_service(BackupServiceServer::new(self.backups(server)))
             .add_service(LocalServiceServer::from_arc(local_api))
-            .add_service(import::service(self.agent.clone()))
+            .add_service(import::service(self.host.agent.clone()))
     }
 }
 
 /// Serves the API to root and the members of `api.group` on the local Unix socket.
 pub(super) async fn local(
-    Apis { gate, services, agent, state_dir, usage, .. }: Apis,
+    Apis { gate, services, host, .. }: Apis,
     for_users: Routes,
     listener: tokio::net::UnixListener,
     access: SocketAccess,
 ) -> Result<(), RunError> {
-    let host: InterceptedService<HostServiceServer<_>, _> =
-        InterceptedService::new(services.host, admit_root as fn(_) -> _);
-    let (guests, network, operations) =
-        agent.map_or_default(|host| (host.guests, host.network, host.operations));
-    let routes = for_users
-        .add_service(host)
+    let routes = host
+        .add_internal(for_users, admit_root)
+        .add_service(host.consoles())
+        .add_service(InterceptedService::new(services.host, admit_root))
         .add_service(services.operation_peer)
-        .add_service(InterceptedService::new(operations.service(), admit_root))
-        .add_service(InterceptedService::new(operations.file_service(), admit_root))
-        .add_service(services.secret_peer)
-        .add_service(InterceptedService::new(guest::service(guests), admit_root))
-        .add_service(InterceptedService::new(network.service(), admit_root))
-        .add_service(InterceptedService::new(usage, admit_root))
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir));
+        .add_service(services.secret_peer);
     crate::transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .serve_with_incoming(gate.guard(Listener::Socket, routes), incoming(listener))
@@ -131,31 +167,18 @@ pub(super) async fn cluster(
     let (incoming, accept) =
         cluster::listen(&server.keyring, tls.gate, &tls.sender, listen, async {}).await?;
     let for_users = apis.for_users();
-    let Apis { gate, services, agent, state_dir, usage, .. } = apis;
-    let (guests, network, operations) =
-        agent.map_or_default(|host| (host.guests, host.network, host.operations));
-    let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &state_dir);
+    let Apis { gate, services, host, .. } = apis;
     let servers_only = servers_only(Arc::clone(&server.state));
-    let routes = for_users
+    let raft = blixard_raft::grpc::service(Arc::new(raft));
+    let routes = host
+        .add_for_nodes(for_users, closures, servers_only.clone())
         .add_service(services.host)
         .add_service(services.peer)
         .add_service(services.secret_peer)
         .add_service(services.audit_peer)
         .add_service(services.gitops_peer)
         .add_service(services.operation_peer)
-        .add_service(InterceptedService::new(operations.service(), servers_only.clone()))
-        .add_service(InterceptedService::new(operations.file_service(), servers_only.clone()))
-        .add_service(operations.move_service())
-        .add_service(closures.block_service())
-        .add_service(closures.service())
-        .add_service(InterceptedService::new(
-            blixard_raft::grpc::service(Arc::new(raft)),
-            servers_only.clone(),
-        ))
-        .add_service(InterceptedService::new(network.service(), servers_only.clone()))
-        .add_service(InterceptedService::new(usage, servers_only.clone()))
-        .add_service(InterceptedService::new(guest::service(guests), servers_only.clone()))
-        .add_service(InterceptedService::new(consoles, servers_only));
+        .add_service(InterceptedService::new(raft, servers_only));
     let members = blixard_raft::grpc::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .serve_with_incoming(gate.guard(Listener::Nodes, routes), incoming.members);

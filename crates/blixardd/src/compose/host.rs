@@ -1,52 +1,37 @@
 //! A host without the `server` role. It holds no Raft log, runs its assigned VMs, and forwards API calls to a server.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use blixard_api::v1::access_service_server::AccessServiceServer;
-use blixard_api::v1::audit_service_server::AuditServiceServer;
-use blixard_api::v1::build_service_server::BuildServiceServer;
-use blixard_api::v1::cluster_service_server::ClusterServiceServer;
-use blixard_api::v1::deploy_service_server::DeployServiceServer;
-use blixard_api::v1::deployment_service_server::DeploymentServiceServer;
-use blixard_api::v1::gitops_service_server::GitopsServiceServer;
-use blixard_api::v1::guest_service_server::GuestServiceServer;
 use blixard_api::v1::join_service_server::JoinServiceServer;
 use blixard_api::v1::local_service_server::LocalServiceServer;
-use blixard_api::v1::monitoring_service_server::MonitoringServiceServer;
-use blixard_api::v1::network_service_server::NetworkServiceServer;
-use blixard_api::v1::notification_service_server::NotificationServiceServer;
-use blixard_api::v1::operation_service_server::OperationServiceServer;
-use blixard_api::v1::placement_service_server::PlacementServiceServer;
-use blixard_api::v1::secret_service_server::SecretServiceServer;
-use blixard_api::v1::snapshot_service_server::SnapshotServiceServer;
-use blixard_api::v1::store_service_server::StoreServiceServer;
-use blixard_api::v1::task_service_server::TaskServiceServer;
-use blixard_api::v1::vm_service_server::VmServiceServer;
-use blixard_api::v1::volume_backup_service_server::VolumeBackupServiceServer;
-use blixard_api::v1::volume_file_service_server::VolumeFileServiceServer;
-use blixard_api::v1::volume_service_server::VolumeServiceServer;
+use blixard_api::v1::{
+    access_service_server, audit_service_server, build_service_server, cluster_service_server,
+    deploy_service_server, deployment_service_server, gitops_service_server, guest_service_server,
+    monitoring_service_server, network_service_server, notification_service_server, operation_service_server,
+    placement_service_server, secret_service_server, snapshot_service_server, store_service_server,
+    task_service_server, vm_service_server, volume_backup_service_server, volume_file_service_server,
+    volume_service_server,
+};
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
-use blixard_host::{Host, console, guest, import};
-use blixard_linux::systemd::{Journalctl, Systemd};
+use blixard_host::{Host, import};
+use blixard_linux::systemd::Systemd;
 use blixard_model::NodeAddress;
 use blixard_pki::KeyFiles;
-use blixard_server::{CallingNode, Keyring, NoticeRelay, StoreApi, auto_gc, host_store_service};
+use blixard_server::{CallingNode, Keyring, NoticeRelay, auto_gc, host_store_service};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tonic::service::InterceptorLayer;
-use tonic::service::interceptor::InterceptedService;
+use tonic::service::{Interceptor, InterceptorLayer, Routes};
 use tonic::{Request, Status};
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::{v1, v1alpha};
 
 use super::agent::{AgentDeps, agent};
+use super::api::for_unauthenticated;
 use super::live_join::LocalApi;
-use super::metrics::{NodeMetrics, UsageService};
-use super::nix::nix;
+use super::metrics::NodeMetrics;
 use super::shutdown::Shutdown;
-use super::{RunError, background, log};
+use super::{RunError, background, log, programs};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
@@ -94,18 +79,14 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
     let keyring = Arc::new(Keyring::open(KeyFiles::below(data_dir))?);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let systemd = Arc::new(Systemd::connect().await?);
-    let nix = nix(config, &systemd);
+    let nix = programs::nix(config, &systemd);
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
     let name = node_name(config.node.name.clone())?;
     let mut metrics = NodeMetrics::new(config, &name, &keyring, &systemd);
+    let closures = ClosureServer::new(nix.clone(), clock.clone(), config.transfer.serve(), cluster::caller);
     let nodes = node_directory.clone();
-    let services = PeerServices {
-        closures: ClosureServer::new(nix.clone(), clock.clone(), config.transfer.serve(), cluster::caller),
-        store: host_store_service(nix.clone(), move |node| nodes.is_server(node)),
-        usage: metrics.usage_service(),
-        state_dir: config.host.state_dir.clone(),
-    };
+    let store = host_store_service(nix.clone(), move |node| nodes.is_server(node));
     let serving_keyring = Arc::clone(&keyring);
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
     let (follower, mut has_tls) = (servers.clone(), tls.subscribe());
@@ -120,28 +101,21 @@ async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result
         parts.spawn(background(cache.serve()));
     }
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
-    let (access, downloads) = (Arc::new(servers.clone()), services.closures.downloads());
-    let restic = super::copies::restic(config, &systemd);
-    let proxy = metrics.add_proxy(super::ingress::proxy(config, &systemd).await);
-    let host = agent(
-        config,
-        AgentDeps {
-            node,
-            servers: access,
-            mesh,
-            systemd,
-            nix,
-            clock,
-            downloads,
-            uploads: services.closures.pace(),
-            restic,
-            proxy,
-        },
-    )?;
-    let (host, nodes) = (metrics.add_host(host), node_directory.clone());
+    let downloads = closures.downloads();
+    let uploads = closures.pace();
+    let restic = programs::restic(config, &systemd);
+    let proxy = metrics.add_proxy(programs::proxy(config, &systemd).await);
+    let deps = {
+        let servers = Arc::new(servers.clone());
+        AgentDeps { node, servers, mesh, systemd, nix, clock, downloads, uploads, restic, proxy }
+    };
+    let host = metrics.add_host(agent(config, deps)?);
+    let apis = metrics.host_apis(Some(host.clone()));
+    let routes = apis.add_for_nodes(Routes::new(store), closures, servers_only(node_directory.clone()));
+    let nodes = node_directory.clone();
     parts.spawn(background(metrics.run(node, Arc::new(move || nodes.directory()))));
     let address = config.cluster.listen.clone();
-    parts.spawn(peers(serving_keyring, node_directory, services, host.clone(), address, tls));
+    parts.spawn(peers(serving_keyring, node_directory, routes, address, tls));
     parts.spawn(local(servers, LocalApi::new(config, None), host.clone(), listener, socket_access));
     parts.spawn(background(host.network.clone().run(Arc::clone(&host.servers))));
     parts.spawn(shutdown.clone().run_agent(host));
@@ -164,27 +138,27 @@ async fn local(
     let servers = &servers.reporting(host.stopped.subscribe());
     crate::transport::http2::socket_server()
         .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
-        .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<GuestServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<NetworkServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<OperationServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<SnapshotServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<VolumeFileServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<VolumeBackupServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<DeploymentServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<BuildServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<GitopsServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<NotificationServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<SecretServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<TaskServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<AccessServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<AuditServiceServer<()>>::to(servers))
-        .add_service(Forwarded::<MonitoringServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<vm_service_server::VmServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<guest_service_server::GuestServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<network_service_server::NetworkServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<volume_service_server::VolumeServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<operation_service_server::OperationServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<snapshot_service_server::SnapshotServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<volume_file_service_server::VolumeFileServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<volume_backup_service_server::VolumeBackupServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<placement_service_server::PlacementServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<deploy_service_server::DeployServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<deployment_service_server::DeploymentServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<build_service_server::BuildServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<gitops_service_server::GitopsServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<notification_service_server::NotificationServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<cluster_service_server::ClusterServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<secret_service_server::SecretServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<task_service_server::TaskServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<store_service_server::StoreServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<access_service_server::AccessServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<audit_service_server::AuditServiceServer<()>>::to(servers))
+        .add_service(Forwarded::<monitoring_service_server::MonitoringServiceServer<()>>::to(servers))
         .add_service(Forwarded::<HealthServer<()>>::to(servers))
         .add_service(Forwarded::<v1::ServerReflectionServer<()>>::to(servers))
         .add_service(Forwarded::<v1alpha::ServerReflectionServer<()>>::to(servers))
@@ -195,48 +169,30 @@ async fn local(
     Ok(())
 }
 
-/// The services that this node offers to other nodes.
-struct PeerServices {
-    closures: ClosureServer,
-    store: StoreServiceServer<StoreApi>,
-    usage: UsageService,
-    state_dir: PathBuf,
+/// Returns a request filter that admits only the nodes that the list names as servers.
+fn servers_only(node_directory: NodeDirectoryCache) -> impl Interceptor + Clone + Send + Sync + 'static {
+    move |request: Request<()>| match request.extensions().get() {
+        Some(&CallingNode(node)) if node_directory.is_server(node) => Ok(request),
+        _ => Err(Status::permission_denied("only servers may call this service")),
+    }
 }
 
 /// Serves the gRPC API to other nodes, once the list of the cluster's nodes is available.
 async fn peers(
     keyring: Arc<Keyring>,
     node_directory: NodeDirectoryCache,
-    services: PeerServices,
-    host: Host,
+    routes: Routes,
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
     let gate = Arc::new(node_directory.clone());
     let (incoming, accept) =
         cluster::listen(&keyring, gate, &tls, listen, node_directory.await_list()).await?;
-    let node_directory = node_directory.clone();
-    let servers_only = move |request: Request<()>| match request.extensions().get() {
-        Some(&CallingNode(node)) if node_directory.is_server(node) => Ok(request),
-        _ => Err(Status::permission_denied("only servers may call this service")),
-    };
-    let consoles = console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir);
     let members = blixard_raft::grpc::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
-        .add_service(services.closures.block_service())
-        .add_service(services.closures.service())
-        .add_service(services.store)
-        .add_service(host.operations.move_service())
-        .add_service(InterceptedService::new(services.usage, servers_only.clone()))
-        .add_service(InterceptedService::new(host.network.service(), servers_only.clone()))
-        .add_service(InterceptedService::new(host.operations.service(), servers_only.clone()))
-        .add_service(InterceptedService::new(host.operations.file_service(), servers_only.clone()))
-        .add_service(InterceptedService::new(guest::service(host.guests), servers_only.clone()))
-        .add_service(InterceptedService::new(consoles, servers_only))
-        .serve_with_incoming(incoming.members);
+        .serve_with_incoming(routes, incoming.members);
     let relay = JoinServiceServer::new(NoticeRelay(keyring.files().clone()));
-    let unauthenticated =
-        super::api::for_unauthenticated(relay).serve_with_incoming(incoming.unauthenticated);
+    let unauthenticated = for_unauthenticated(relay).serve_with_incoming(incoming.unauthenticated);
     tokio::select! {
         served = members => served?,
         served = unauthenticated => served?,

@@ -75,11 +75,8 @@ pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
 
 /// Whether the directory tree contains anything other than directories.
 fn has_files(dir: &Path) -> bool {
-    let below = fs::read_dir(dir).into_iter().flatten().flatten();
-    below.into_iter().any(|entry| match entry.file_type() {
-        Ok(kind) if kind.is_dir() => has_files(&entry.path()),
-        _ => true,
-    })
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| !entry.file_type().is_ok_and(|kind| kind.is_dir()) || has_files(&entry.path()))
 }
 
 /// Removes the files that record which epochs have ended, because a new cluster numbers placements from the start. Call

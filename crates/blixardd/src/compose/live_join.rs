@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status};
 
 use super::{RunError, leftovers, member};
 use crate::config::Config;
-use crate::file;
+use crate::file::{self, ignore_missing};
 use crate::identity::reset_steps;
 use crate::net::join::{JoinError, request_admission};
 
@@ -46,25 +46,23 @@ impl PendingJoin {
         data_dir.join("join.json")
     }
 
+    fn error(data_dir: &Path, source: io::Error) -> RunError {
+        RunError::PendingJoin { file: Self::path(data_dir).display().to_string(), source }
+    }
+
     pub(super) fn read(data_dir: &Path) -> Result<Option<JoinToken>, RunError> {
-        let path = Self::path(data_dir);
-        let failed = |cause| RunError::PendingJoin { file: path.display().to_string(), cause };
-        let pending: Option<Self> = file::read(&path, Self::VERSION).map_err(failed)?;
+        let failed = |source| Self::error(data_dir, source);
+        let pending: Option<Self> = file::read(&Self::path(data_dir), Self::VERSION).map_err(failed)?;
         pending.map(|pending| pending.token.parse().map_err(io::Error::other)).transpose().map_err(failed)
     }
 
-    fn write(data_dir: &Path, token: &JoinToken) -> io::Result<()> {
-        file::write(&Self::path(data_dir), &Self { version: Self::VERSION, token: token.to_string() })
+    fn write(data_dir: &Path, token: &JoinToken) -> Result<(), RunError> {
+        let pending = Self { version: Self::VERSION, token: token.to_string() };
+        file::write(&Self::path(data_dir), &pending).map_err(|source| Self::error(data_dir, source))
     }
 
     pub(super) fn remove(data_dir: &Path) -> Result<(), RunError> {
-        let path = Self::path(data_dir);
-        match fs::remove_file(&path) {
-            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                Err(RunError::PendingJoin { file: path.display().to_string(), cause })
-            }
-            _ => Ok(()),
-        }
+        ignore_missing(fs::remove_file(Self::path(data_dir))).map_err(|source| Self::error(data_dir, source))
     }
 }
 
@@ -79,12 +77,8 @@ pub(super) struct LocalApi {
 
 impl LocalApi {
     pub(super) fn new(config: &Config, own_cluster: Option<Arc<StateStore>>) -> Arc<Self> {
-        Arc::new(Self {
-            config: config.clone(),
-            own_cluster,
-            accepted: Mutex::new(false),
-            restart: Notify::new(),
-        })
+        let config = config.clone();
+        Arc::new(Self { config, own_cluster, accepted: Mutex::new(false), restart: Notify::new() })
     }
 
     /// Returns when the daemon must restart to complete a join.
@@ -105,10 +99,8 @@ impl LocalApi {
         if state_store.read(|state| state.registry.authority.is_some()) {
             let hint =
                 format!("run this command on the new node; to discard this node's cluster, {start_over}");
-            return refused(
-                "this node has its own cluster, because `blixard cluster init` was run on it",
-                &hint,
-            );
+            let text = "this node has its own cluster, because `blixard cluster init` was run on it";
+            return refused(text, &hint);
         }
         if state_store.read(member::is_in_use) {
             let hint = format!(
@@ -130,9 +122,7 @@ impl LocalApi {
         let response = request_admission(token, &applicant, &KeyFiles::below(data_dir).next_key()?).await?;
         let cluster =
             random_id("cluster_id", &response.cluster_id).map_err(|error| JoinError::Answer(error.into()))?;
-        let failed =
-            |cause| RunError::PendingJoin { file: PendingJoin::path(data_dir).display().to_string(), cause };
-        PendingJoin::write(data_dir, token).map_err(failed)?;
+        PendingJoin::write(data_dir, token)?;
         let (cluster_id, node_name) = (ClusterId(cluster).to_string(), applicant.name.to_string());
         Ok(JoinClusterResponse { cluster_id, node: response.node, node_name })
     }
@@ -147,10 +137,8 @@ impl LocalService for LocalApi {
         // Only root may join this machine to a cluster. That cluster will control this machine, so membership in
         // `api.group` is not enough.
         if !matches!(request.extensions().get::<LocalUser>(), Some(LocalUser(0))) {
-            return Err(with_hint(
-                Status::permission_denied("only root may join a cluster"),
-                "run the command with sudo",
-            ));
+            let status = Status::permission_denied("only root may join a cluster");
+            return Err(with_hint(status, "run the command with sudo"));
         }
         let token = request.get_ref().token.parse::<JoinToken>();
         let token = token.map_err(|error| Status::invalid_argument(chain(&error)))?;
@@ -194,12 +182,8 @@ mod tests {
 
     fn token() -> JoinToken {
         let addresses = vec!["127.0.0.1:1".parse().unwrap()];
-        JoinToken {
-            secret: TokenSecret([9; 32]),
-            fingerprint: Sha256Hash([1; 32]),
-            addresses,
-            pins: Vec::new(),
-        }
+        let fingerprint = Sha256Hash([1; 32]);
+        JoinToken { secret: TokenSecret([9; 32]), fingerprint, addresses, pins: Vec::new() }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use futures_util::StreamExt;
 
 use super::RunError;
 use crate::config::Config;
+use crate::file::ignore_missing;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate, lost_log_hint};
 use crate::transport::mesh::Mesh;
 
@@ -55,13 +56,7 @@ pub(crate) fn write_marker(data_dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn move_aside(data_dir: &Path, aside: &Path) -> io::Result<()> {
-    for name in LOG_FILES {
-        match fs::rename(data_dir.join(name), aside.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
+    LOG_FILES.iter().try_for_each(|name| ignore_missing(fs::rename(data_dir.join(name), aside.join(name))))
 }
 
 /// Opens the Raft log. If this server is the only voter, it is the leader on return. Otherwise this returns without
@@ -73,28 +68,24 @@ pub(super) async fn open(
     mesh: &Mesh,
 ) -> Result<RaftNode, RunError> {
     let node = member.map_or(FIRST_NODE, |member| member.node);
-    check_certificate(node, &config.storage.data_dir)?;
-    let machine = Arc::clone(state_store);
-    let mut options = RaftOptions::new(node, &config.storage.data_dir);
+    let data_dir = &config.storage.data_dir;
+    check_certificate(node, data_dir)?;
+    let mut options = RaftOptions::new(node, data_dir);
     options.transport = Arc::new(mesh.transport());
-    options.admitted_at = KeyFiles::below(&config.storage.data_dir).admission()?;
+    options.admitted_at = KeyFiles::below(data_dir).admission()?;
     options.place = Place::OwnThread;
     options.elections = config.fencing.elections();
-    let opened = RaftNode::open(options, machine).await;
-    let raft = opened.map_err(|cause| explain(cause, node, &config.storage.data_dir))?;
+    let opened = RaftNode::open(options, state_store.clone()).await;
+    let raft = opened.map_err(|source| explain(source, node, data_dir))?;
     tracing::info!("opened the Raft log");
-    if let Err(error) = write_marker(&config.storage.data_dir) {
+    if let Err(error) = write_marker(data_dir) {
         tracing::warn!(%error, "cannot write the log marker file; will retry at the next start");
     }
-    if member.is_some() {
-        // If this server is the only voter, as after a recovery, apply the whole Raft log before serving. Removed nodes
-        // are then rejected from the first TLS handshake on.
-        if raft.is_only_voter().await? {
-            lead(&raft).await?;
-        }
-        return Ok(raft);
-    }
-    if bootstrap_raft(&raft, node).await? {
+    // If this server is the only voter, as after a recovery, apply the whole Raft log before serving. Removed nodes
+    // are then rejected from the first TLS handshake on.
+    let is_only_voter =
+        if member.is_some() { raft.is_only_voter().await? } else { bootstrap_raft(&raft, node).await? };
+    if is_only_voter {
         lead(&raft).await?;
     }
     Ok(raft)
@@ -102,13 +93,13 @@ pub(super) async fn open(
 
 /// Adds the advice that fits an error in opening the Raft log. Discarding the data is suggested only if the log is
 /// damaged.
-fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
-    if cause.is_newer() {
-        RunError::Newer(cause)
-    } else if cause.is_damage() {
-        RunError::Damaged { hint: lost_log_hint(node, data_dir), cause }
+fn explain(source: OpenError, node: NodeId, data_dir: &Path) -> RunError {
+    if source.is_newer() {
+        RunError::Newer(source)
+    } else if source.is_damage() {
+        RunError::Damaged { hint: lost_log_hint(node, data_dir), source }
     } else {
-        cause.into()
+        source.into()
     }
 }
 

@@ -85,13 +85,14 @@ pub(crate) fn applicant(config: &Config) -> Result<Applicant, IdentityError> {
 }
 
 fn token_of(config: &Config, token: Option<String>) -> Result<Option<JoinToken>, RunError> {
-    let Some(path) = config.cluster.join_file.as_ref().filter(|_| token.is_none()) else {
-        return Ok(token.map(|token| token.parse()).transpose()?);
-    };
+    if let Some(token) = token {
+        return Ok(Some(token.parse()?));
+    }
+    let Some(path) = &config.cluster.join_file else { return Ok(None) };
     let file = path.display().to_string();
     let text =
-        crate::file::read_text(path).map_err(|cause| RunError::TokenFile { file: file.clone(), cause })?;
-    text.parse().map(Some).map_err(|cause| RunError::TokenInFile { file, cause })
+        crate::file::read_text(path).map_err(|source| RunError::TokenFile { file: file.clone(), source })?;
+    text.parse().map(Some).map_err(|source| RunError::TokenInFile { file, source })
 }
 
 /// Moves aside the single-node cluster that this daemon bootstrapped before it was given a token. Fails if that cluster
@@ -121,13 +122,17 @@ async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
 }
 
 fn has_left_own_cluster(data_dir: &Path) -> bool {
-    let there = fs::read_dir(data_dir).into_iter().flatten().flatten();
-    there.into_iter().any(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE))
+    let mut entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE))
+}
+
+/// Whether the cluster has VMs, volumes or a second node.
+pub(crate) fn has_vms_or_peers(state: &ClusterState) -> bool {
+    !state.vms.is_empty() || !state.volumes.is_empty() || !state.abandoned.is_empty() || state.nodes.len() > 1
 }
 
 pub(super) fn is_in_use(state: &ClusterState) -> bool {
-    let has_any = !state.vms.is_empty() || !state.volumes.is_empty() || !state.abandoned.is_empty();
-    has_any || state.nodes.len() > 1 || state.registry.authority.is_some()
+    has_vms_or_peers(state) || state.registry.authority.is_some()
 }
 
 fn cluster_name(state: &ClusterState) -> String {
@@ -154,13 +159,11 @@ pub(super) fn addresses(
 
 #[cfg(test)]
 mod tests {
-    use blixard_convert::encode_envelope;
     use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
-    use blixard_core::model::command::{Command, Envelope, MembershipCommand};
+    use blixard_core::model::command::{Command, MembershipCommand};
     use blixard_core::model::{Creation, Volume, VolumeDisposition};
-    use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::time::UnixMillis;
-    use blixard_model::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
+    use blixard_model::{ClusterId, Epoch, NodeId, VmId, VolumeName};
 
     use super::*;
 
@@ -201,22 +204,13 @@ mod tests {
     #[test]
     fn configured_peer_address_overrides_state() {
         let state_store = Arc::new(StateStore::default());
-        let commands = [
+        let node = NodeId(2);
+        for command in [
             Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
-            Command::RegisterNode {
-                node: NodeId(2),
-                name: "beta".parse().unwrap(),
-                roles: [Role::Server].into(),
-            },
-            Command::Membership(MembershipCommand::SetAddress {
-                node: NodeId(2),
-                address: "old:7440".parse().unwrap(),
-            }),
-        ];
-        for (index, command) in (1_u8..).zip(commands) {
-            let (request, at) = (RequestId([index; 16]), UnixMillis(1));
-            let entry = encode_envelope(&Envelope { request, at, by: None, command }).unwrap();
-            state_store.apply(LogPosition { term: 1, index: index.into() }, &entry).unwrap();
+            Command::RegisterNode { node, name: "beta".parse().unwrap(), roles: [Role::Server].into() },
+            Command::Membership(MembershipCommand::SetAddress { node, address: "old:7440".parse().unwrap() }),
+        ] {
+            crate::cluster_backup::apply(&state_store, command, UnixMillis(1)).unwrap();
         }
         let mut config = Config::default();
         let at = |config: &Config, node| {

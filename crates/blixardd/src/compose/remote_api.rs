@@ -1,11 +1,13 @@
-//! A server's TLS listener for users with a token (`api.listen`).
+//! A server's listeners for users with a token: the API over TLS (`api.listen`), and the dashboard (`web.listen`).
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use blixard_model::{NodeAddress, Sha256Hash};
 use blixard_pki::ApiTls;
 use blixard_server::{ApiClient, Guarded, Server};
+use blixard_web::{Api, Dashboard, Login, PublicUrl};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -22,7 +24,7 @@ const KEY_ATTEMPT_LOGGED: u32 = 4;
 
 pub(super) async fn listen(address: &NodeAddress) -> Result<TcpListener, RunError> {
     let bound = TcpListener::bind((address.host(), address.port())).await;
-    let listener = bound.map_err(|cause| RunError::ApiListen { address: address.clone(), cause })?;
+    let listener = bound.map_err(|source| RunError::ApiListen { address: address.clone(), source })?;
     tracing::info!(%address, "listening for API clients");
     Ok(listener)
 }
@@ -73,4 +75,21 @@ async fn await_certificate(server: &Server) -> (ApiTls, Sha256Hash) {
         }
         tokio::time::sleep(KEY_RETRY_DELAY).await;
     }
+}
+
+const DASHBOARD_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Serves the dashboard. `services` must authenticate each call by its token.
+pub(super) async fn serve_dashboard(address: SocketAddr, url: Option<PublicUrl>, services: Guarded) {
+    // An occupied port must not stop the node, whose VMs would lose their lease.
+    let listener = loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => break listener,
+            Err(error) => tracing::warn!(%address, %error, "cannot listen on `web.listen`; retrying"),
+        }
+        tokio::time::sleep(DASHBOARD_RETRY_DELAY).await;
+    };
+    let url = url.unwrap_or_else(|| address.into());
+    tracing::info!(%address, %url, "serving the dashboard");
+    Dashboard::new(Api::new(services), Login::Token, url).serve(listener).await;
 }

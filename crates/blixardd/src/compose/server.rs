@@ -5,13 +5,16 @@ use std::sync::Arc;
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::cluster::directory::Directory;
 use blixard_core::model::Role;
+use blixard_core::ports::ingress::AcmeClient;
+use blixard_core::ports::webhook::Webhook;
 use blixard_linux::systemd::Systemd;
 use blixard_model::NodeId;
+use blixard_network::{Curl, Lego};
 use blixard_nix::{LogFiles, NixCli};
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
-use blixard_server::leader;
 use blixard_server::leader::duties::{self, DutyPorts};
+use blixard_server::leader::{self};
 use blixard_server::roots::{self, BuildsInFlight};
 use blixard_server::{
     AuditLog, Builder, Forwarding, Keyring, LeaseManagerHandle, Listener, ReplacementCheck, Server, Services,
@@ -25,9 +28,9 @@ use super::agent::{AgentDeps, agent};
 use super::api::{self, PeerTls};
 use super::live_join::LocalApi;
 use super::metrics::NodeMetrics;
-use super::nix::nix;
+use super::programs::{self, launcher};
 use super::shutdown::Shutdown;
-use super::{Next, RunError, background, log, member, remote_api, replaced, standard_services, web};
+use super::{Next, RunError, background, log, member, remote_api, replaced, standard_services};
 use crate::binary_cache::BinaryCache;
 use crate::cluster_backup::{self, LastBackup};
 use crate::config::Config;
@@ -104,7 +107,7 @@ async fn serve(
     shutdown: &Shutdown,
 ) -> Result<(), RunError> {
     let systemd = Arc::new(Systemd::connect().await?);
-    let nix = nix(config, &systemd);
+    let nix = programs::nix(config, &systemd);
     let (leases, lease_requests) = LeaseManagerHandle::new();
     let signer = Arc::new(FileSigner::open(&config.storage.data_dir, &KernelEntropy)?);
     let server = make_server(config, &opened, &nix, &signer, leases)?;
@@ -119,9 +122,10 @@ async fn serve(
     let access =
         ClusterAccess { node, socket: config.api.socket.clone(), log: Arc::clone(&server.log), mesh };
     let builds = BuildsInFlight::default();
-    let (hosts, acme) = (Arc::new(access.clone()), super::ingress::acme_client(config, &systemd));
-    let webhook = super::ingress::webhook(config, &systemd);
-    let made = Services {
+    let hosts = Arc::new(access.clone());
+    let acme: Arc<dyn AcmeClient> = Arc::new(Lego(launcher(config, &systemd)));
+    let webhook: Arc<dyn Webhook> = Arc::new(Curl(launcher(config, &systemd)));
+    let services = Services {
         network: blixard_server::network_service(&server, hosts.clone(), Some(Arc::clone(&acme))),
         access: access_service(&server, config.token_address()),
         ..services(&server, builds.clone(), hosts.clone())
@@ -131,27 +135,23 @@ async fn serve(
     let mut metrics = NodeMetrics::new(config, &name, &server.keyring, &systemd);
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
-    let restic = super::copies::restic(config, &systemd);
-    let proxy = metrics.add_proxy(super::ingress::proxy(config, &systemd).await);
+    let restic = programs::restic(config, &systemd);
+    let proxy = metrics.add_proxy(programs::proxy(config, &systemd).await);
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock, downloads) = (access.mesh, Arc::clone(&server.clock), closures.downloads());
         let (servers, nix, restic) = (hosts.clone(), nix.clone(), restic.clone());
         let uploads = closures.pace();
-        agent(
-            config,
-            AgentDeps { node, servers, mesh, systemd, nix, clock, downloads, uploads, restic, proxy },
-        )
+        let deps = AgentDeps { node, servers, mesh, systemd, nix, clock, downloads, uploads, restic, proxy };
+        agent(config, deps)
     });
     let host = host.transpose()?.map(|host| metrics.add_host(host));
     let apis = api::Apis {
         gate: metrics.add_server(&server, hosts.clone()),
         standard: standard_services::create(Arc::clone(&server.consensus))?,
-        services: made,
+        services,
         stores: store_service(&server, nix.clone()),
         notifications: blixard_server::notification_service(&server, Arc::clone(&webhook)),
-        agent: host.clone(),
-        state_dir: config.host.state_dir.clone(),
-        usage: metrics.usage_service(),
+        host: metrics.host_apis(host.clone()),
         last_backup: LastBackup::below(&config.storage.data_dir),
     };
     let keep_generations = config.storage.keep_generations;
@@ -169,7 +169,7 @@ async fn serve(
     }
     if let Some(address) = config.web.listen {
         let guarded = apis.gate.guard(Listener::Api, for_users.clone());
-        parts.spawn(background(web::serve(address, config.web.url.clone(), guarded)));
+        parts.spawn(background(remote_api::serve_dashboard(address, config.web.url.clone(), guarded)));
     }
     let local = api::local(apis.clone(), for_users, listener, socket_access);
     parts.spawn(with_authority(server.clone(), !log::is_alone(raft, node), local));
@@ -182,17 +182,12 @@ async fn serve(
         parts.spawn(background(host.network.clone().run(Arc::clone(&host.servers))));
         parts.spawn(shutdown.clone().run_agent(host));
     } else {
-        parts.spawn(background(blixard_server::report_addresses(
-            server.clone(),
-            blixard_network::own_addresses,
-        )));
+        let report = blixard_server::report_addresses(server.clone(), blixard_network::own_addresses);
+        parts.spawn(background(report));
     }
     parts.spawn(shutdown.clone().guard_quorum(server.clone()));
-    parts.spawn(run_until_stopped(fencing::leader::run(
-        server.clone(),
-        lease_requests,
-        config.fencing.timings(),
-    )));
+    let lease_manager = fencing::leader::run(server.clone(), lease_requests, config.fencing.timings());
+    parts.spawn(run_until_stopped(lease_manager));
     spawn_tasks(&mut parts, &server);
     parts.spawn(background(auto_gc::run(nix.clone(), nix.clone(), config.storage.gc_below_bytes())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles, config.cluster.hold_version)));
@@ -236,7 +231,7 @@ fn make_server(
     let data_dir = &config.storage.data_dir;
     let dir = data_dir.join("audit");
     Ok(Server {
-        audit: AuditLog::open(&dir, node).map_err(|cause| RunError::Audit { dir, cause })?,
+        audit: AuditLog::open(&dir, node).map_err(|source| RunError::Audit { dir, source })?,
         node,
         version: env!("CARGO_PKG_VERSION"),
         state: Arc::clone(&opened.state_store),

@@ -1,5 +1,5 @@
-//! `[host.shared_directories]`: the host directories that VMs may share in addition to the Nix store. Also checks that
-//! VMs cannot replace the files of `[host.shared_volumes]`.
+//! The host's storage: `[host.shared_directories]`, which VMs may share in addition to the Nix store, and `[host.ceph]`.
+//! Also checks that VMs cannot replace the files of `[host.shared_volumes]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,9 +8,10 @@ use blixard_core::deploy::validate::HIDDEN;
 use blixard_core::model::DirectoryUse;
 use blixard_model::codec::host::encode_image_directory;
 use blixard_model::definition::is_plain_directory;
+use blixard_storage::CephAccess;
 use serde::Deserialize;
 
-use super::{Config, Host, InvalidKey, SharedVolume, ensure_absolute, invalid};
+use super::{Config, Host, InvalidKey, SharedVolume, ensure, ensure_absolute, invalid};
 
 const SPELLING: &str = "must be an absolute path without `.`, `..` or a trailing slash";
 const EXPOSED: &str = "which VMs can write to: a VM could replace it with a symlink";
@@ -48,11 +49,8 @@ pub(crate) fn uses(host: &Host) -> BTreeMap<String, DirectoryUse> {
         |shared: &SharedDirectory| if shared.writable { DirectoryUse::Write } else { DirectoryUse::Read };
     let images =
         host.image_directories.iter().map(|path| (encode_image_directory(path), DirectoryUse::Write));
-    host.shared_directories
-        .iter()
-        .map(|(path, shared)| (path.clone(), allowed(shared)))
-        .chain(images)
-        .collect()
+    let shares = host.shared_directories.iter().map(|(path, shared)| (path.clone(), allowed(shared)));
+    shares.chain(images).collect()
 }
 
 /// Validates the shared directories and volumes, and `virtiofsd_command`.
@@ -91,9 +89,9 @@ pub(super) fn check(config: &Config) -> Result<(), InvalidKey> {
 /// Checks that no VM can replace a shared volume's file. The daemon changes the owner of a volume's file to the VM's
 /// account, so a symlink would hand over any file.
 fn volume_problem(host: &Host) -> Option<String> {
-    let homes = host.state_dir.join("vms");
+    let vms_dir = host.state_dir.join("vms");
     let shared = host.shared_directories.iter().filter(|(_, shared)| shared.writable);
-    let written: Vec<&Path> = shared.map(|(path, _)| Path::new(path)).chain([homes.as_path()]).collect();
+    let written: Vec<&Path> = shared.map(|(path, _)| Path::new(path)).chain([vms_dir.as_path()]).collect();
     host.shared_volumes.values().find_map(|SharedVolume { path, .. }| {
         let shown = path.display().to_string();
         if !is_plain_directory(&shown) {
@@ -106,6 +104,18 @@ fn volume_problem(host: &Host) -> Option<String> {
 
 fn overlap(directory: &Path, path: &Path) -> bool {
     directory.starts_with(path) || path.starts_with(directory)
+}
+
+pub(super) fn check_ceph(ceph: &CephAccess) -> Result<(), InvalidKey> {
+    ensure_absolute("host.ceph.config", Some(&ceph.config))?;
+    ensure_absolute("host.ceph.keyring", Some(&ceph.keyring))?;
+    ensure(!ceph.user.starts_with("client."), "host.ceph.user", "must be the name without `client.`")?;
+    // Both become part of option strings.
+    for (key, name) in [("host.ceph.user", &ceph.user), ("host.ceph.pool", &ceph.pool)] {
+        let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-.".contains(letter));
+        ensure(is_plain && !name.is_empty(), key, "must be a name of letters, digits, `_`, `-` and `.`")?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -126,5 +136,16 @@ mod tests {
             (path.to_owned(), SharedDirectory { writable: true, same_on_all_hosts })
         });
         assert_eq!(Vec::from_iter(portable(&directories.into(), mounts)), ["/my nas/a", "/synced"]);
+    }
+
+    #[test]
+    fn unusable_value_is_refused_by_its_key() {
+        for (key, value) in
+            [("keyring", "key"), ("user", "client.blixard"), ("pool", "a:conf=b"), ("pool", "")]
+        {
+            let access = toml::from_str(&format!("{key} = {value:?}")).unwrap();
+            assert_eq!(check_ceph(&access).unwrap_err().key, format!("host.ceph.{key}"));
+        }
+        assert!(check_ceph(&CephAccess::default()).is_ok());
     }
 }

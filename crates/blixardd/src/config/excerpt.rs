@@ -18,11 +18,8 @@ pub(super) fn syntax(text: &str, error: &toml::de::Error) -> String {
         return described.trim_end().to_owned();
     }
     let (line, column) = (before.matches('\n').count() + 1, head.chars().count() + 1);
-    format!(
-        "TOML parse error at line {line}, column {column}, before `{}`: {}",
-        quote(tail),
-        reason(error.message())
-    )
+    let problem = reason(error.message());
+    format!("TOML parse error at line {line}, column {column}, before `{}`: {problem}", quote(tail))
 }
 
 pub(super) fn quote(text: &str) -> String {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
+use blixard_core::model::{Role, Roles};
 use blixard_model::definition::{LAN_NAME_RULE, is_lan_name};
 use blixard_model::network::TUNNEL_PORT;
 use serde::Deserialize;
@@ -43,6 +44,16 @@ impl Default for Network {
             restricted_ports: BTreeSet::new(),
             forward_all: None,
         }
+    }
+}
+
+impl Ingress {
+    pub(super) fn check(&self, roles: &Roles) -> Result<(), InvalidKey> {
+        let reason = "needs the role `host`, which has the cluster network";
+        ensure(roles.contains(&Role::Host) || !self.enable, "ingress.enable", reason)?;
+        let is_local = |address: SocketAddrV4| address.ip().is_loopback() && address.port() != 0;
+        let reason = "must be a loopback address such as 127.0.0.1:8480, because its clients are trusted";
+        ensure(self.behind_proxy.is_none_or(is_local), "ingress.behind_proxy", reason)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use blixard_core::access::methods::Method;
+use blixard_server::CallObserver;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -37,12 +38,14 @@ impl ApiMetrics {
         registry.register("api_refusals", "Refused API calls", refusals);
         Self { requests, latency, unauthenticated, permission_denied, rate_limited }
     }
+}
 
-    pub fn responded(&self, method: &Method, latency: Duration) {
+impl CallObserver for ApiMetrics {
+    fn responded(&self, method: &'static Method, latency: Duration) {
         self.latency.get_or_create(&label(method)).observe(latency.as_secs_f64());
     }
 
-    pub fn finished(&self, method: &Method, code: Code) {
+    fn finished(&self, method: &'static Method, code: Code) {
         self.requests.get_or_create(&(label(method), [("code", format!("{code:?}"))])).inc();
         let refusals = match code {
             Code::Unauthenticated => &self.unauthenticated,
@@ -52,7 +55,7 @@ impl ApiMetrics {
         refusals.inc();
     }
 
-    pub fn rate_limited(&self) {
+    fn rate_limited(&self) {
         self.rate_limited.inc();
     }
 }

@@ -54,8 +54,11 @@ pub fn label_name(key: &str) -> String {
 
 /// Adds one series for each VM, with those of its labels whose keys are chosen.
 pub fn add_vm_labels(out: &mut Samples, state: &ClusterState, keys: &[String]) {
+    if keys.is_empty() {
+        return;
+    }
     let names: Vec<String> = keys.iter().map(|key| label_name(key)).collect();
-    for (id, vm) in state.vms.iter().filter(|_| !keys.is_empty()) {
+    for (id, vm) in &state.vms {
         let Some(spec) = state.target_spec(vm) else { continue };
         let chosen = keys.iter().zip(&names).filter_map(|(key, name)| {
             let value = spec.labels.get(key)?;
@@ -76,15 +79,10 @@ pub fn add_problems(out: &mut Samples, problems: &[Problem]) {
         let severity = if severity == Severity::Critical { "critical" } else { "warning" };
 
         let tenant = tenant.as_ref().map_or("", TenantName::as_str);
-        out.gauge("problem", "The open problems that `blixard status` lists.").add(
-            &[
-                ("kind", &topic.kind.name()),
-                ("subject", &topic.subject),
-                ("tenant", tenant),
-                ("severity", severity),
-            ],
-            count,
-        );
+        let kind = topic.kind.name();
+        let labels: [(&str, &str); 4] =
+            [("kind", &kind), ("subject", &topic.subject), ("tenant", tenant), ("severity", severity)];
+        out.gauge("problem", "The open problems that `blixard status` lists.").add(&labels, count);
     }
 }
 
@@ -94,9 +92,10 @@ fn nodes(out: &mut Samples, state: &ClusterState, down: &BTreeSet<NodeId>) {
         let (name, is_lost) = (("node", node.name.as_str()), node.presence != Presence::Present);
         out.gauge("node_up", "Whether the node responds.").add(&[name], !is_lost && !down.contains(id));
         out.gauge("node_lost", "Whether the node has been declared lost.").add(&[name], is_lost);
-        let Some(session) = node.session.as_ref().filter(|_| node.roles.contains(&Role::Host)) else {
+        if !node.roles.contains(&Role::Host) {
             continue;
-        };
+        }
+        let Some(session) = &node.session else { continue };
         let is_open = node.eligibility == Eligibility::Open && node.departure == Departure::NotRequested;
         out.gauge("node_schedulable", "Whether the host accepts new VMs.").add(&[name], is_open && !is_lost);
         let (capacity, used) = (session.facts.capacity(), usage.get(id).copied().unwrap_or_default());
@@ -150,11 +149,9 @@ fn deployments(out: &mut Samples, state: &ClusterState) {
     ] {
         let ends = all.clone().filter_map(|deployment| deployment.end).filter(|end| end.result == result);
         out.gauge("deployments", HELP).add(&[("status", status)], ends.clone().count() as u64);
-        out.gauge(
-            "deployment_last_end_timestamp_seconds",
-            "When the latest deployment with this result ended.",
-        )
-        .add(&[("status", status)], ends.map(|end| end.at).max());
+        let help = "When the latest deployment with this result ended.";
+        out.gauge("deployment_last_end_timestamp_seconds", help)
+            .add(&[("status", status)], ends.map(|end| end.at).max());
     }
 }
 
@@ -165,10 +162,8 @@ fn data(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
             .add(&[("status", &label(health))], 1);
     }
     for (id, protected) in &state.data.protected {
-        let (Some(health), labels @ [tenant, name]) = (backups::health_of(state, id, now), vm_labels(id))
-        else {
-            continue;
-        };
+        let Some(health) = backups::health_of(state, id, now) else { continue };
+        let labels @ [tenant, name] = vm_labels(id);
         out.gauge("vm_backup_status", "The status of the VM's backups.")
             .add(&[tenant, name, ("status", &label(health))], 1);
         out.gauge("vm_backup_last_timestamp_seconds", "The time of the data in the VM's newest backup.")
@@ -189,11 +184,9 @@ fn domains(out: &mut Samples, state: &ClusterState, now: UnixMillis) {
         let labels = &[tenant, vm, ("domain", domain.as_str())];
         out.gauge("ingress_certificate_expiry_timestamp_seconds", "When the domain's certificate expires.")
             .add(labels, state.ingress.served(domain).map(|(_, issued)| issued.not_after));
-        out.gauge(
-            "ingress_certificate_failing",
-            "Whether the domain's certificate is missing, or is not being renewed.",
-        )
-        .add(labels, certificate_problem(state, domain, now).is_some());
+        let help = "Whether the domain's certificate is missing, or is not being renewed.";
+        out.gauge("ingress_certificate_failing", help)
+            .add(labels, certificate_problem(state, domain, now).is_some());
     }
 }
 

@@ -21,6 +21,7 @@ use super::{Registry, SampleSource, Targets, Token};
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits the memory and the threads of concurrent scrapes. Further scrapes wait.
 const SCRAPES_MAX: usize = 4;
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Everything that a node exports.
 pub struct Sources {
@@ -54,24 +55,21 @@ impl Endpoint {
         let header = |name| request.headers.get(name).map_or_default(HeaderValue::as_bytes);
         if self.token.as_ref().is_some_and(|token| !token.admits(header(AUTHORIZATION))) {
             let text = "missing or wrong token; send the token in `metrics.token_file` as `Authorization: Bearer TOKEN`, or as a Basic password";
-            return with(error(StatusCode::UNAUTHORIZED, text), WWW_AUTHENTICATE, "Bearer");
+            return with_header(error(StatusCode::UNAUTHORIZED, text), WWW_AUTHENTICATE, "Bearer");
         }
         if !matches!(request.method, Method::GET | Method::HEAD) {
-            return with(
-                error(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET"),
-                ALLOW,
-                "GET, HEAD",
-            );
+            let refusal = error(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET");
+            return with_header(refusal, ALLOW, "GET, HEAD");
         }
         match request.uri.path() {
             "/metrics" => match self.scrape().await {
-                Some(text) => {
-                    with(Response::new(text), CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")
-                }
+                Some(text) => with_header(Response::new(text), CONTENT_TYPE, PROMETHEUS_TEXT),
                 None => error(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the metrics"),
             },
             "/targets" => match self.targets.json(header(HOST).try_into().ok().as_ref()) {
-                Some(json) => with(Response::new(format!("{json}\n")), CONTENT_TYPE, "application/json"),
+                Some(json) => {
+                    with_header(Response::new(format!("{json}\n")), CONTENT_TYPE, "application/json")
+                }
                 // Prometheus keeps its targets after an error, but drops them for an empty list.
                 None => error(StatusCode::SERVICE_UNAVAILABLE, "this node has no list of nodes yet; retry"),
             },
@@ -114,10 +112,10 @@ async fn collect(sources: &[Arc<dyn SampleSource>], mut registry: Registry) -> R
 fn error(status: StatusCode, text: &str) -> Response<String> {
     let mut response = Response::new(format!("{text}\n"));
     *response.status_mut() = status;
-    with(response, CONTENT_TYPE, "text/plain; charset=utf-8")
+    with_header(response, CONTENT_TYPE, "text/plain; charset=utf-8")
 }
 
-fn with(mut response: Response<String>, name: HeaderName, value: &'static str) -> Response<String> {
+fn with_header(mut response: Response<String>, name: HeaderName, value: &'static str) -> Response<String> {
     response.headers_mut().insert(name, HeaderValue::from_static(value));
     response
 }

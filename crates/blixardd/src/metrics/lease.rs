@@ -38,11 +38,10 @@ impl LeaseWatchdog for MeteredWatchdog {
         let mut held = self.held.lock();
         *held = Some(match held.take() {
             Some(same) if same.name == name => Held { until: same.until.and_then(until), ..same },
-            old => Held {
-                name: name.clone(),
-                until,
-                earlier_leases: old.map_or(0, |old| old.earlier_leases + 1),
-            },
+            old => {
+                let earlier_leases = old.map_or(0, |old| old.earlier_leases + 1);
+                Held { name: name.clone(), until, earlier_leases }
+            }
         });
         Ok(name)
     }

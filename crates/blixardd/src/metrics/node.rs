@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use blixard_core::ports::consensus::RaftStatus;
+use blixard_core::ports::ingress::Proxy;
 use blixard_core::ports::members::StorageUse;
 use blixard_core::ports::meter::{GuestReading, Meter, Readings};
 use blixard_core::time::UnixMillis;
@@ -119,6 +120,25 @@ impl ServerStatus {
             .add(&[], self.storage.map(|used| used.log_bytes + used.checkpoint_bytes));
         out.gauge("backup_last_timestamp_seconds", "When this server last created a backup, or 0.")
             .add(&[], self.last_backup.unwrap_or_default());
+        out
+    }
+}
+
+/// The responses of the proxy. Its counters begin again at each reload.
+pub struct ProxySource(pub Arc<dyn Proxy>);
+
+#[async_trait]
+impl SampleSource for ProxySource {
+    async fn collect(&self) -> Samples {
+        let (mut out, responses) = (Samples::default(), self.0.responses().await);
+        out.gauge("ingress_up", "Whether the host's proxy responds.").add(&[], responses.is_some());
+        for backend in responses.unwrap_or_default() {
+            let [tenant, vm] = vm_labels(&backend.workload);
+            for (code, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(backend.classes) {
+                out.counter("ingress_requests", "Requests that the proxy has answered, by status.")
+                    .add(&[tenant, vm, ("port", &backend.port), ("code", code)], count);
+            }
+        }
         out
     }
 }

@@ -36,7 +36,9 @@ impl Targets {
     fn target(&self, id: NodeId, node: &Listed, requested: Option<&Authority>) -> String {
         if id == self.here {
             let ip = self.listen.ip();
-            if let Some(requested) = requested.filter(|_| node.address.is_none() || ip.is_loopback()) {
+            if let Some(requested) = requested
+                && (node.address.is_none() || ip.is_loopback())
+            {
                 return requested.to_string();
             }
             if !ip.is_unspecified() {

@@ -74,10 +74,8 @@ impl Scraped {
         encode(&mut text, registry).unwrap();
         for (name, kind) in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
             let row = format!("| `blixard_{name}` | {kind} |");
-            assert!(
-                include_str!("../../../../docs/reference/metrics.md").contains(&row),
-                "undocumented: {row}"
-            );
+            let reference = include_str!("../../../../docs/reference/metrics.md");
+            assert!(reference.contains(&row), "undocumented: {row}");
         }
         Self(text.replace('"', ""))
     }

@@ -31,11 +31,8 @@ impl MeteredFetcher {
             .map(|result| results.get_or_create_owned(&[("result", result)]));
         registry.register("transfers", "Finished closure fetches", results);
         registry.register("transfers_active", "Closure fetches in progress", active.clone());
-        registry.register(
-            "transfer_received_bytes",
-            "Size of the fetched store paths, including reused blocks",
-            bytes.clone(),
-        );
+        let help = "Size of the fetched store paths, including reused blocks";
+        registry.register("transfer_received_bytes", help, bytes.clone());
         Self { inner, active, bytes, succeeded, failed, cancelled }
     }
 }

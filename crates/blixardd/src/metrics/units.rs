@@ -50,11 +50,8 @@ impl MeteredUnits {
 
     /// The VMs that have a unit.
     pub(crate) fn loaded(&self) -> BTreeSet<VmId> {
-        self.vms()
-            .iter()
-            .filter(|(_, counted)| counted.unloaded.is_none())
-            .map(|(vm, _)| vm.clone())
-            .collect()
+        let vms = self.vms();
+        vms.iter().filter(|(_, counted)| counted.unloaded.is_none()).map(|(vm, _)| vm.clone()).collect()
     }
 
     fn vms(&self) -> MutexGuard<'_, BTreeMap<VmId, Restarts>> {
@@ -91,15 +88,12 @@ impl MeteredUnits {
         }
         for unit in units {
             let counted = vms.entry(unit.vm.clone()).or_default();
-            let added = unit.restarts.checked_sub(counted.of_unit).filter(|_| counted.epoch == unit.epoch);
-            let total = counted.total + u64::from(added.unwrap_or(unit.restarts));
-            *counted = Restarts {
-                total,
-                of_unit: unit.restarts,
-                epoch: unit.epoch,
-                unloaded: None,
-                owner: counted.owner.take(),
-            };
+            let is_same_unit = counted.epoch == unit.epoch && unit.restarts >= counted.of_unit;
+            counted.total +=
+                u64::from(if is_same_unit { unit.restarts - counted.of_unit } else { unit.restarts });
+            counted.of_unit = unit.restarts;
+            counted.epoch = unit.epoch;
+            counted.unloaded = None;
         }
     }
 }
@@ -193,10 +187,8 @@ mod tests {
         units.record(|_| true, &[ObservedUnit { vm: second_name(&web()).unwrap(), ..web_unit(2, 1) }]);
         tokio::time::advance(Duration::from_millis(KEPT_MS)).await;
         assert_eq!(restarts(&units).await, Some(4.0));
-        assert_eq!(
-            Scraped::of(units.collect().await).get("vm_restarts_total{tenant=shop,vm=web--surge}"),
-            None
-        );
+        let scraped = Scraped::of(units.collect().await);
+        assert_eq!(scraped.get("vm_restarts_total{tenant=shop,vm=web--surge}"), None);
     }
 
     #[tokio::test(start_paused = true)]

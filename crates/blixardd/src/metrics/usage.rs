@@ -21,12 +21,13 @@ use blixard_core::ports::meter::{GuestMeter, Meter, Space};
 use blixard_core::ports::places::{self, Places};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_model::VmId;
+use history::History;
 use parking_lot::Mutex;
+use rates::{Interval, Measurement};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{MeteredUnits, SampleSource, Samples, node};
-use history::History;
-use rates::{Interval, Measurement};
 
 /// How long a response is reused, so that the number of viewers does not add load.
 const REUSED_MS: u64 = 1000;
@@ -79,19 +80,16 @@ impl UsageMonitor {
     async fn disks(&self) -> Vec<DiskUsage> {
         let mut disks = Vec::new();
         for directory in self.directories.iter().cloned() {
-            let Ok(Some(space)) =
-                tokio::time::timeout(DISK_TIMEOUT, self.meter.space(directory.clone())).await
-            else {
-                continue;
-            };
-            disks.push(disk_usage(directory, space));
+            if let Ok(Some(space)) = timeout(DISK_TIMEOUT, self.meter.space(directory.clone())).await {
+                disks.push(disk_usage(directory, space));
+            }
         }
         disks
     }
 
     async fn places(&self) -> Vec<PlaceUsage> {
         let Some(places) = self.places.get() else { return Vec::new() };
-        let measured = tokio::time::timeout(DISK_TIMEOUT, places.usage()).await.unwrap_or_default();
+        let measured = timeout(DISK_TIMEOUT, places.usage()).await.unwrap_or_default();
         let view = |place: places::PlaceUsage| PlaceUsage {
             volume: place.volume.to_string(),
             disk: place.space.map(|space| disk_usage(place.path.clone(), space)),
@@ -201,20 +199,18 @@ fn disk_usage(directory: String, space: Space) -> DiskUsage {
 
 /// Replaces the names of instances with those of their VMs.
 fn by_vm<T>(figures: BTreeMap<VmId, T>, names: &BTreeMap<VmId, VmId>) -> BTreeMap<VmId, T> {
-    figures
-        .into_iter()
-        .map(|(instance, one)| (names.get(&instance).cloned().unwrap_or(instance), one))
-        .collect()
+    let vm_of = |instance: VmId| names.get(&instance).cloned().unwrap_or(instance);
+    figures.into_iter().map(|(instance, figure)| (vm_of(instance), figure)).collect()
 }
 
 #[tonic::async_trait]
 impl HostMonitoringService for UsageMonitor {
     async fn usage(&self, request: Request<HostUsageRequest>) -> Result<Response<HostUsageResponse>, Status> {
-        if let Some(measure) = self.capacity.get().filter(|_| request.get_ref().measures_capacity) {
-            return Ok(Response::new(HostUsageResponse {
-                capacity_mib: measure().await,
-                ..HostUsageResponse::default()
-            }));
+        if request.get_ref().measures_capacity
+            && let Some(measure) = self.capacity.get()
+        {
+            let capacity_mib = measure().await;
+            return Ok(Response::new(HostUsageResponse { capacity_mib, ..HostUsageResponse::default() }));
         }
         Ok(Response::new(self.current().await))
     }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::transport::peer_listener::{self, Incoming};
 pub(crate) use access::{ClosureAccess, ClusterAccess, MeshChannels};
-pub(crate) use gate::{StateGate, caller, calling_node, servers_only};
+pub(crate) use gate::{StateGate, admit, caller, calling_node, servers_only};
 
 /// This node's TLS configuration. `None` until it has a certificate.
 pub(crate) type Tls = watch::Sender<Option<MutualTls>>;
@@ -25,11 +25,7 @@ pub(crate) type Tls = watch::Sender<Option<MutualTls>>;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
     #[error("cannot listen on {address} (`cluster.listen`)")]
-    Listen {
-        address: NodeAddress,
-        #[source]
-        cause: io::Error,
-    },
+    Listen { address: NodeAddress, source: io::Error },
     #[error(transparent)]
     Files(#[from] FileError),
     #[error(transparent)]
@@ -53,7 +49,7 @@ pub(crate) async fn listen(
     let Some(address) = address else { match follow_renewals(keyring, &tls).await {} };
     ready.await;
     let bound = TcpListener::bind((address.host(), address.port())).await;
-    let listener = bound.map_err(|cause| ClusterError::Listen { address: address.clone(), cause })?;
+    let listener = bound.map_err(|source| ClusterError::Listen { address: address.clone(), source })?;
     tracing::info!(%address, "listening for other nodes");
     let (incoming, accept) = peer_listener::incoming(listener, tls.clone(), gate);
     Ok((incoming, async move {

@@ -19,7 +19,7 @@ use blixard_api::v1::operation_peer_service_client::OperationPeerServiceClient;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_api::v1::secret_peer_service_client::SecretPeerServiceClient;
 use blixard_api::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
-use blixard_convert::{ConvertError, directory_from};
+use blixard_convert::directory_from;
 use blixard_core::cluster::directory::{LeaderHint, Listed, agreed_leader, likely_leader};
 use blixard_core::ports::Clock;
 use blixard_host::{AccessError, ServerAccess};
@@ -29,8 +29,8 @@ use blixard_server::{Keyring, RotationServers, follow_rotation, run_certificate_
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use crate::transport::mesh::Mesh;
 
@@ -103,9 +103,8 @@ pub(crate) struct Here {
 impl Here {
     /// Whether this node's entry in the cluster's node list matches its configuration. If no address is configured, the
     /// listed one is kept.
-    fn is(&self, listed: &Listed) -> bool {
-        let there = self.address.is_none() || self.address == listed.address;
-        self.name == listed.name && there
+    fn matches(&self, listed: &Listed) -> bool {
+        self.name == listed.name && (self.address.is_none() || self.address == listed.address)
     }
 }
 
@@ -168,19 +167,29 @@ impl Servers {
         if survey.answered.is_empty() {
             let reported: BTreeSet<_> = survey.failures.iter().map(|failure| failure.server).collect();
             let silent = servers.iter().filter(|(server, _)| !reported.contains(server)).cloned();
-            let reason = "timed out";
-            survey.failures.extend(silent.map(|(server, address)| ServerFailure {
-                server,
-                address,
-                reason: reason.to_owned(),
-            }));
+            let failure =
+                |(server, address)| ServerFailure { server, address, reason: "timed out".to_owned() };
+            survey.failures.extend(silent.map(failure));
         }
         survey
     }
 
+    fn client(&self, server: NodeId) -> PeerServiceClient<Channel> {
+        PeerServiceClient::new(self.mesh.channel_to(server))
+    }
+
+    /// Awaits a call about the list of nodes.
+    async fn in_time<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
+        let result = tokio::time::timeout(self.timeout(DIRECTORY_TIMEOUT), call).await;
+        result
+            .map_err(|_| "the request timed out")?
+            .map(Response::into_inner)
+            .map_err(|status| reason(&status))
+    }
+
     async fn ask(&self, server: NodeId) -> Result<LeaderHint, String> {
-        let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
-        let response = client.leader(LeaderRequest {}).await.map_err(|status| reason(&status))?.into_inner();
+        let response = self.client(server).leader(LeaderRequest {}).await;
+        let response = response.map_err(|status| reason(&status))?.into_inner();
         Ok(LeaderHint { term: response.term, leader: response.leader.map(NodeId) })
     }
 
@@ -205,9 +214,7 @@ impl Servers {
         loop {
             match self.synchronize(&here).await {
                 Ok(()) => warned = false,
-                Err(reason) if warned => {
-                    tracing::debug!(reason, "cannot update the node directory");
-                }
+                Err(reason) if warned => tracing::debug!(reason, "cannot update the node directory"),
                 Err(reason) => {
                     warned = true;
                     tracing::warn!(reason, "cannot update the node directory");
@@ -221,31 +228,22 @@ impl Servers {
         let server = self.any().await.map_err(|error| error.to_string())?;
         self.update(server).await?;
         let listed = self.node_directory.listed(self.node);
-        if listed.is_none_or(|listed| here.is(&listed)) {
+        if listed.is_none_or(|listed| here.matches(&listed)) {
             return Ok(());
         }
-        let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let (name, address) = (here.name.to_string(), here.address.as_ref().map(ToString::to_string));
-        let call = client.announce(AnnounceRequest { name, address });
-        let timed_out = |_| "the request timed out".to_owned();
-        let announced =
-            tokio::time::timeout(self.timeout(DIRECTORY_TIMEOUT), call).await.map_err(timed_out)?;
-        announced.map_err(|status| reason(&status))?;
+        self.in_time(self.client(server).announce(AnnounceRequest { name, address })).await?;
         self.update(server).await
     }
 
     async fn update(&self, server: NodeId) -> Result<(), String> {
-        let known = self.node_directory.digest();
-        let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
-        let call = client.directory(DirectoryRequest { known: known.into() });
-        let timed_out = |_| "the request timed out".to_owned();
-        let answer = tokio::time::timeout(self.timeout(DIRECTORY_TIMEOUT), call).await.map_err(timed_out)?;
-        let answer = answer.map_err(|status| reason(&status))?.into_inner();
+        let request = DirectoryRequest { known: self.node_directory.digest().into() };
+        let answer = self.in_time(self.client(server).directory(request)).await?;
         if answer.rotating {
             self.rotating.notify_one();
         }
         let DirectoryResponse { directory: Some(directory), digest, .. } = answer else { return Ok(()) };
-        let directory = directory_from(directory).map_err(|error: ConvertError| error.to_string())?;
+        let directory = directory_from(directory).map_err(|error| error.to_string())?;
         self.node_directory.keep(directory, digest.to_vec()).map_err(|error| blixard_model::chain(&error))
     }
 
@@ -253,7 +251,7 @@ impl Servers {
     pub(crate) async fn renew(self, keyring: Arc<Keyring>, clock: Arc<dyn Clock>) {
         let servers = &self;
         let issue = |request: SigningRequest| async move {
-            let mut client = PeerServiceClient::new(servers.mesh.channel_to(servers.any().await?));
+            let mut client = servers.client(servers.any().await?);
             let call = client.renew(RenewRequest { signing_request: request.0.into() });
             let timed_out = |_| Status::deadline_exceeded("the request timed out");
             let answer = tokio::time::timeout(RENEWAL_TIMEOUT, call).await.map_err(timed_out)??;
@@ -292,13 +290,8 @@ impl Survey {
 
 /// The innermost cause of a gRPC error, without tonic's wrappers.
 fn reason(status: &Status) -> String {
-    let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(status);
-    let mut innermost = None;
-    while let Some(error) = cause {
-        innermost = Some(error.to_string());
-        cause = error.source();
-    }
-    innermost.unwrap_or_else(|| status.message().to_owned())
+    let innermost = std::iter::successors(std::error::Error::source(status), |&error| error.source()).last();
+    innermost.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 #[async_trait]

@@ -11,8 +11,11 @@ use std::{fs, io};
 use blixard_api::hint::with_hint;
 use blixard_server::{LocalLogin, LocalUser};
 use tokio::net::UnixListener;
+use tokio::net::unix::UCred;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Status};
+
+use crate::file::ignore_missing;
 
 const GROUPS_FILE: &str = "/etc/group";
 const ACCOUNTS_FILE: &str = "/etc/passwd";
@@ -21,14 +24,9 @@ const ACCOUNTS_FILE: &str = "/etc/passwd";
 pub(crate) enum SocketError {
     #[error("another daemon is already listening on {}", .0.display())]
     InUse(PathBuf),
+    /// `step` is the file operation that failed, as a verb phrase.
     #[error("cannot {step} the socket {}", .path.display())]
-    Step {
-        /// The file operation that failed, as a verb phrase for the error message.
-        step: &'static str,
-        path: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+    Step { step: &'static str, path: PathBuf, source: io::Error },
 }
 
 /// The group that may use the daemon's Unix socket in addition to root.
@@ -39,28 +37,25 @@ pub(crate) struct SocketAccess {
 
 /// Listens on the socket, for root and the members of a group.
 pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, SocketAccess), SocketError> {
-    let step = |step| move |cause| SocketError::Step { step, path: path.to_owned(), cause };
+    let step = |step| move |source| SocketError::Step { step, path: path.to_owned(), source };
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).map_err(step("create the directory of"))?;
     }
     if UnixStream::connect(path).is_ok() {
         return Err(SocketError::InUse(path.to_owned()));
     }
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(step("replace")(error)),
-        _ => {}
-    }
+    ignore_missing(fs::remove_file(path)).map_err(step("replace"))?;
     // Between bind and chmod only root can connect: that takes write permission, which a umask of 022
     // or stricter gives to the owner alone.
     let listener = UnixListener::bind(path).map_err(step("bind"))?;
     let gid = group_id(&fs::read_to_string(GROUPS_FILE).unwrap_or_default(), group);
-    if gid.is_none() {
-        tracing::warn!(group, "the group in `api.group` does not exist; only root can use the socket");
-    }
-    if gid.is_some() {
+    let mode = if gid.is_some() {
         std::os::unix::fs::chown(path, None, gid).map_err(step("set the group of"))?;
-    }
-    let mode = if gid.is_some() { 0o660 } else { 0o600 };
+        0o660
+    } else {
+        tracing::warn!(group, "the group in `api.group` does not exist; only root can use the socket");
+        0o600
+    };
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(step("set the mode of"))?;
     Ok((listener, SocketAccess { group: gid }))
 }
@@ -89,29 +84,19 @@ fn login(uid: u32) -> Option<String> {
     account_name(&fs::read_to_string(ACCOUNTS_FILE).ok()?, uid).map(str::to_owned)
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Caller {
-    uid: u32,
-    gid: u32,
-    pid: Option<i32>,
-}
-
-fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
-    let info = request.extensions().get::<UdsConnectInfo>();
-    let credentials = info.and_then(|info| info.peer_cred);
-    let credentials =
-        credentials.ok_or_else(|| Status::unauthenticated("cannot determine the caller's credentials"))?;
-    Ok(Caller { uid: credentials.uid(), gid: credentials.gid(), pid: credentials.pid() })
+fn caller<T>(request: &Request<T>) -> Result<UCred, Status> {
+    let credentials = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred);
+    credentials.ok_or_else(|| Status::unauthenticated("cannot determine the caller's credentials"))
 }
 
 impl SocketAccess {
     /// Admits root and members of the group, and adds the caller's uid and account name to the request.
     pub(crate) fn admit(self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let caller = caller(&request)?;
-        request.extensions_mut().insert(LocalUser(caller.uid));
-        let member = self.group.is_some_and(|group| caller.gid == group || supplementary(caller.pid, group));
-        if caller.uid == 0 || member {
-            if let Some(login) = login(caller.uid) {
+        request.extensions_mut().insert(LocalUser(caller.uid()));
+        let is_member = |group| caller.gid() == group || has_supplementary_group(caller.pid(), group);
+        if caller.uid() == 0 || self.group.is_some_and(is_member) {
+            if let Some(login) = login(caller.uid()) {
                 request.extensions_mut().insert(LocalLogin(login));
             }
             return Ok(request);
@@ -123,14 +108,14 @@ impl SocketAccess {
 
 /// Rejects all callers except root. It protects the internal services that host agents call on the local socket.
 pub(crate) fn admit_root(request: Request<()>) -> Result<Request<()>, Status> {
-    match caller(&request)?.uid {
+    match caller(&request)?.uid() {
         0 => Ok(request),
         _ => Err(Status::permission_denied("only root may call this internal service")),
     }
 }
 
 /// Whether the process `pid` has `group` among its supplementary groups.
-fn supplementary(pid: Option<i32>, group: u32) -> bool {
+fn has_supplementary_group(pid: Option<i32>, group: u32) -> bool {
     let status = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok());
     status.is_some_and(|status| has_group(&status, group))
 }
@@ -157,10 +142,8 @@ mod tests {
     #[test]
     fn account_is_found_by_uid_not_gid() {
         let accounts = "broken\nalice:x:1000:100::/home/alice:/bin/sh\nbob:x:100:1000::/:/bin/sh\n";
-        assert_eq!(
-            [1000, 100, 10].map(|uid| account_name(accounts, uid)),
-            [Some("alice"), Some("bob"), None]
-        );
+        let names = [1000, 100, 10].map(|uid| account_name(accounts, uid));
+        assert_eq!(names, [Some("alice"), Some("bob"), None]);
     }
 
     #[test]

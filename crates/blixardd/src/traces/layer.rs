@@ -80,14 +80,9 @@ impl SpanLayer {
         };
         let start_time = UNIX_EPOCH + Duration::from_millis(started.0);
         let attribute = |(field, value)| KeyValue::new(format!("blixard.{field}"), value);
+        let trace_id = TraceId::from_bytes(trace);
         Some(SpanData {
-            span_context: SpanContext::new(
-                TraceId::from_bytes(trace),
-                id,
-                TraceFlags::SAMPLED,
-                false,
-                TraceState::NONE,
-            ),
+            span_context: SpanContext::new(trace_id, id, TraceFlags::SAMPLED, false, TraceState::NONE),
             parent_span_id,
             parent_span_is_remote: false,
             span_kind: SpanKind::Internal,

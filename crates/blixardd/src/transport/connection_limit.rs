@@ -72,8 +72,7 @@ impl Taken {
         if first.is_some() && 1 + same_address.count() >= limits.per_address {
             return first;
         }
-        let full = self.slots.len() >= limits.total;
-        self.slots.first_key_value().filter(|_| full).map(|(&number, _)| number)
+        if self.slots.len() >= limits.total { self.slots.keys().next().copied() } else { None }
     }
 }
 
@@ -127,11 +126,9 @@ mod tests {
         assert_eq!(eviction, None);
         let (mut third, eviction) = limit.enter(ip("10.0.0.2"));
         assert_eq!(eviction, Some(ip("10.0.0.2")));
-        assert!(
-            is_evicted(&mut first)
-                && !is_evicted(&mut second)
-                && !is_evicted(&mut third)
-                && !is_evicted(&mut other)
+        assert_eq!(
+            [&mut first, &mut second, &mut third, &mut other].map(is_evicted),
+            [true, false, false, false]
         );
     }
 

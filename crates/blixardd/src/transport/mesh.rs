@@ -163,9 +163,8 @@ impl Inner {
         let connected = async {
             let stream = TcpStream::connect((address.host(), address.port())).await?;
             stream.set_nodelay(true)?;
-            let stream = tls
-                .connect(stream, node)
-                .await
+            let stream = tls.connect(stream, node).await;
+            let stream = stream
                 .inspect_err(|error| self.refusals.note_handshake(node, error))
                 .map_err(io::Error::other)?;
             let peer =

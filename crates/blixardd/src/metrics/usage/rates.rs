@@ -75,12 +75,8 @@ impl<'a> Interval<'a> {
                 total_inodes: volume.inodes.map_or(0, |inodes| inodes.total),
             })
         });
-        HostUsageResponse {
-            host: Some(host),
-            vms,
-            volumes: volumes.collect(),
-            ..HostUsageResponse::default()
-        }
+        let volumes = volumes.collect();
+        HostUsageResponse { host: Some(host), vms, volumes, ..HostUsageResponse::default() }
     }
 }
 

@@ -54,10 +54,8 @@ impl ClusterAccess {
         // The URI is a placeholder that the connector ignores.
         let endpoint =
             Endpoint::from_static("http://localhost").initial_connection_window_size(SESSION_WINDOW_BYTES);
-        endpoint
-            .connect_with_connector(connect)
-            .await
-            .map_err(|error| AccessError { reason: error.to_string() })
+        let connected = endpoint.connect_with_connector(connect).await;
+        connected.map_err(|error| AccessError { reason: error.to_string() })
     }
 
     /// A channel to any node. `dial` creates the channel to another node.
@@ -142,26 +140,19 @@ impl ClosureAccess {
     pub(crate) fn new(node: NodeId, mesh: Mesh, limits: FetchLimits) -> Self {
         Self { node, mesh, window: limits.window(), channels: Mutex::default() }
     }
-
-    fn channel_to(&self, node: NodeId) -> Channel {
-        let mut channels = self.channels.lock();
-        let dial = || self.mesh.dial_transfer(node, None, |endpoint| windowed(endpoint, self.window));
-        channels.entry(node).or_insert_with(dial).clone()
-    }
-}
-
-fn windowed(endpoint: Endpoint, window: u32) -> Endpoint {
-    endpoint.initial_stream_window_size(window).initial_connection_window_size(window)
 }
 
 #[async_trait]
 impl PeerAccess for ClosureAccess {
     async fn channel(&self, node: NodeId) -> Result<Channel, String> {
         if node == self.node {
-            Err("a node cannot fetch from itself".to_owned())
-        } else {
-            Ok(self.channel_to(node))
+            return Err("a node cannot fetch from itself".to_owned());
         }
+        let windowed = |endpoint: Endpoint| {
+            endpoint.initial_stream_window_size(self.window).initial_connection_window_size(self.window)
+        };
+        let dial = || self.mesh.dial_transfer(node, None, windowed);
+        Ok(self.channels.lock().entry(node).or_insert_with(dial).clone())
     }
 }
 

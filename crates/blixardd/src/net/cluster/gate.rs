@@ -25,10 +25,8 @@ impl StateGate {
         member: Option<&NodeFile>,
     ) -> Result<Self, FileError> {
         let admitted = files.credentials()?.zip(member).map(|(credentials, member)| {
-            (
-                incarnation_of(credentials.identity().serial),
-                member.servers.iter().map(|(node, _)| *node).collect(),
-            )
+            let servers = member.servers.iter().map(|(node, _)| *node).collect();
+            (incarnation_of(credentials.identity().serial), servers)
         });
         Ok(Self { state, admitted })
     }
@@ -45,13 +43,18 @@ impl StateGate {
     }
 }
 
+/// Decides whether a node with this status may connect.
+pub(crate) fn admit(node: NodeId, status: PeerStatus) -> Result<(), PeerRefusal> {
+    match status {
+        PeerStatus::Member | PeerStatus::Newer => Ok(()),
+        PeerStatus::Removed => Err(PeerRefusal::Removed(node)),
+        PeerStatus::Replaced => Err(PeerRefusal::Replaced(node)),
+    }
+}
+
 impl PeerGate for StateGate {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        match self.status(peer.node, peer.serial) {
-            PeerStatus::Member | PeerStatus::Newer => Ok(()),
-            PeerStatus::Removed => Err(PeerRefusal::Removed(peer.node)),
-            PeerStatus::Replaced => Err(PeerRefusal::Replaced(peer.node)),
-        }
+        admit(peer.node, self.status(peer.node, peer.serial))
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
@@ -71,14 +74,13 @@ pub(crate) fn servers_only(
             caller.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
         let certified = request.extensions().get().is_some_and(|&CertifiedServer(server)| server);
         let serial = request.extensions().get().map(|&PeerCertificate(serial)| serial);
-        let server = state_store.read(|state| match state.nodes.get(&caller) {
-            Some(_)
-                if serial.is_some_and(|serial| state.peer_status(caller, serial) == PeerStatus::Newer) =>
-            {
-                certified
+        let server = state_store.read(|state| {
+            let is_newer =
+                serial.is_some_and(|serial| state.peer_status(caller, serial) == PeerStatus::Newer);
+            match state.nodes.get(&caller) {
+                Some(node) if !is_newer => node.roles.contains(&Role::Server),
+                _ => certified,
             }
-            Some(node) => node.roles.contains(&Role::Server),
-            None => certified,
         });
         if server {
             Ok(request)

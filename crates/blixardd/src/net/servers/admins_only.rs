@@ -56,12 +56,10 @@ async fn require_admin(servers: &Servers, caller: Extensions) -> Result<(), Stat
         return Ok(());
     }
     let request = tonic::Request::from_parts(MetadataMap::new(), caller, WhoAmIRequest::default());
-    match AccessServiceClient::new(Forwarded::<()>::to(servers)).who_am_i(request).await {
-        Ok(response) if response.get_ref().admin => Ok(()),
-        Ok(response) => {
-            let text = format!("{} is not allowed to do this: it needs an admin", response.get_ref().name);
-            Err(with_hint(Status::permission_denied(text), "run the command with sudo"))
-        }
-        Err(status) => Err(status),
+    let caller = AccessServiceClient::new(Forwarded::<()>::to(servers)).who_am_i(request).await?.into_inner();
+    if caller.admin {
+        return Ok(());
     }
+    let text = format!("{} is not allowed to do this: it needs an admin", caller.name);
+    Err(with_hint(Status::permission_denied(text), "run the command with sudo"))
 }

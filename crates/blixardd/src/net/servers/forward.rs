@@ -6,10 +6,11 @@ use std::marker::PhantomData;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use blixard_api::restart::stopping;
 use blixard_api::v1::deploy_service_server;
 use blixard_convert::principal::PRINCIPAL;
 use blixard_core::ports::BoxFuture;
-use blixard_model::NodeId;
+use blixard_model::{NodeId, chain};
 use blixard_server::{LOGIN, LocalLogin, LocalUser};
 use tonic::Status;
 use tonic::body::Body;
@@ -94,12 +95,7 @@ async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Respon
     let server = if deploys { await_server(&servers).await } else { servers.any().await };
     let server = server.map_err(|error| servers.unavailable(error))?;
     let mut channel = servers.mesh.dial_bulk(server);
-    let lost = |error| {
-        blixard_api::restart::stopping(format!(
-            "lost the connection to server {server}: {}",
-            blixard_model::chain(&error)
-        ))
-    };
+    let lost = |error| stopping(format!("lost the connection to server {server}: {}", chain(&error)));
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(lost)?;
     channel.call(request).await.map_err(lost)
 }

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use crate::file;
 use crate::identity::NodeFile;
+use crate::net::cluster::admit;
 
 /// The file that caches the list of the cluster's nodes, in the data directory. Only nodes without the `server` role
 /// have it.
@@ -32,8 +33,7 @@ pub(crate) struct NodeDirectoryError {
     /// The file operation that failed, as a verb phrase for the error message.
     step: &'static str,
     path: PathBuf,
-    #[source]
-    cause: io::Error,
+    source: io::Error,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,23 +79,27 @@ impl NodeDirectoryCache {
         Ok(Self(Arc::new(Inner { path, first: member.servers.clone(), known })))
     }
 
-    fn inspect<T>(&self, inspect: impl FnOnce(&Known) -> T) -> T {
-        inspect(&self.0.known.borrow())
+    /// `None` until a server has sent a list.
+    fn inspect<T>(&self, inspect: impl FnOnce(&Directory) -> Option<T>) -> Option<T> {
+        self.0.known.borrow().directory.as_ref().and_then(inspect)
+    }
+
+    fn status(&self, peer: &PeerIdentity) -> Option<PeerStatus> {
+        self.inspect(|directory| Some(directory.peer_status(peer.node, peer.serial)))
     }
 
     /// The hash of the cached list of nodes, or empty if there is no list yet.
     pub(super) fn digest(&self) -> Vec<u8> {
-        self.inspect(|known| known.digest.clone())
+        self.0.known.borrow().digest.clone()
     }
 
     /// The cached list of nodes, which is empty until a server has sent one.
     pub(crate) fn directory(&self) -> Directory {
-        self.inspect(|known| known.directory.clone().unwrap_or_default())
+        self.0.known.borrow().directory.clone().unwrap_or_default()
     }
 
     pub(super) fn servers(&self) -> Vec<(NodeId, NodeAddress)> {
-        let listed = self.inspect(|known| {
-            let directory = known.directory.as_ref()?;
+        let listed = self.inspect(|directory| {
             Some(directory.servers().map(|(id, address)| (id, address.clone())).collect::<Vec<_>>())
         });
         // Fall back to the servers known when this node joined, if the cached node list has none.
@@ -108,8 +112,8 @@ impl NodeDirectoryCache {
         node: NodeId,
         peers: &BTreeMap<NodeName, NodeAddress>,
     ) -> Option<NodeAddress> {
-        let listed = self.inspect(|known| {
-            let listed = known.directory.as_ref()?.nodes.get(&node)?;
+        let listed = self.inspect(|directory| {
+            let listed = directory.nodes.get(&node)?;
             peers.get(&listed.name).or(listed.address.as_ref()).cloned()
         });
         let first = || self.0.first.iter().find(|(id, _)| *id == node).map(|(_, address)| address.clone());
@@ -117,9 +121,7 @@ impl NodeDirectoryCache {
     }
 
     pub(crate) fn is_server(&self, node: NodeId) -> bool {
-        let role =
-            |known: &Known| Some(known.directory.as_ref()?.nodes.get(&node)?.roles.contains(&Role::Server));
-        self.inspect(role).unwrap_or_default()
+        self.listed(node).is_some_and(|listed| listed.roles.contains(&Role::Server))
     }
 
     /// Stores a list of the cluster's nodes from a server. It is written to disk first, so that a rejected peer stays
@@ -133,7 +135,7 @@ impl NodeDirectoryCache {
     }
 
     pub(super) fn listed(&self, node: NodeId) -> Option<Listed> {
-        self.inspect(|known| known.directory.as_ref()?.nodes.get(&node).cloned())
+        self.inspect(|directory| directory.nodes.get(&node).cloned())
     }
 
     /// Waits until a list of the cluster's nodes is available.
@@ -145,26 +147,19 @@ impl NodeDirectoryCache {
 
 impl PeerGate for NodeDirectoryCache {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        let status =
-            |known: &Known| known.directory.as_ref().map(|list| list.peer_status(peer.node, peer.serial));
-        match self.inspect(status) {
-            // Accepting a peer without a node list (`None`) is safe: this node does not listen until it has the list,
-            // and outbound connections verify the peer's node ID.
-            None | Some(PeerStatus::Member | PeerStatus::Newer) => Ok(()),
-            Some(PeerStatus::Removed) => Err(PeerRefusal::Removed(peer.node)),
-            Some(PeerStatus::Replaced) => Err(PeerRefusal::Replaced(peer.node)),
-        }
+        // Accepting a peer without a node list is safe: this node does not listen until it has the list, and outbound
+        // connections verify the peer's node ID.
+        self.status(peer).map_or(Ok(()), |status| admit(peer.node, status))
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
-        let status = |known: &Known| Some(known.directory.as_ref()?.peer_status(peer.node, peer.serial));
-        self.inspect(status) == Some(PeerStatus::Member)
+        self.status(peer) == Some(PeerStatus::Member)
     }
 }
 
 fn step(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeDirectoryError + use<> {
     let path = path.to_owned();
-    move |cause| NodeDirectoryError { step, path, cause }
+    move |source| NodeDirectoryError { step, path, source }
 }
 
 #[cfg(test)]
@@ -227,11 +222,7 @@ mod tests {
             let peers = [("c".parse().unwrap(), moved.clone())].into();
             assert_eq!(node_directory.address(NodeId(3), &peers), Some(moved));
             assert_eq!(node_directory.digest(), directory_to(&directory()).1.0);
-            assert!(
-                node_directory.is_server(NodeId(2))
-                    && !node_directory.is_server(NodeId(3))
-                    && !node_directory.is_server(NodeId(9))
-            );
+            assert_eq!([2, 3, 9].map(|id| node_directory.is_server(NodeId(id))), [true, false, false]);
         }
         assert!(NodeDirectoryCache::is_below(dir.path()));
     }
