@@ -20,7 +20,7 @@ use crate::error::Result;
 use crate::output::json::{self, some};
 use crate::output::table::Table;
 use crate::output::{Format, Out, list, or_nothing};
-use crate::resources::deployment::{on_failure, summary_json};
+use crate::resources::deployment::{on_failure, report_notes, summary_json};
 use crate::rollout::promotion;
 use crate::session::{Session, call, request_id};
 
@@ -87,7 +87,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
         }
         DeploymentCommand::Show { number, watch, stale } => {
             let record = follow::get(session, number, stale.stale).await?;
-            crate::resources::deployment::report_notes(session, &record);
+            report_notes(session, &record);
             return if watch {
                 follow::watch(session, record, stale.stale).await
             } else {
@@ -101,9 +101,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: DeploymentCommand) -
         DeploymentCommand::Abort(number) => client.abort(control(number)?).await,
     };
     let record = response?.into_inner();
-    for line in record.notes.iter().flat_map(|notes| &notes.lines) {
-        session.reporter.line(blixard_api::view::one_line(line));
-    }
+    report_notes(session, &record);
     session.print_line(
         &record_json(&record),
         format_args!("deployment {}: {}", record.number, record.status().label()),

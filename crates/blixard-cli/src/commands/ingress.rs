@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use blixard_api::v1::{self, ListDomainsRequest, RenewCertificateRequest};
-use blixard_api::view::{Label as _, cell, domain_clients, one_line};
+use blixard_api::view::{Label as _, cell, domain_clients, one_line, utc};
 use blixard_model::Domain;
 use clap::Subcommand;
 use serde::Serialize;
@@ -104,7 +104,7 @@ async fn list(session: &mut Session<'_>, stale: bool) -> Result {
     let listed = session.network().list_domains(call(ListDomainsRequest { stale })).await?.into_inner();
     let sites: Vec<Site> = listed.domains.into_iter().map(Site::from).collect();
     for problem in &listed.problems {
-        session.reporter.line(format!("warning: {}", one_line(problem)));
+        session.reporter.warning(one_line(problem));
     }
     session.print_list(
         &json!({ "domains": sites, "hosts": listed.hosts, "problems": listed.problems }),
@@ -124,7 +124,7 @@ fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
             format!("{}/{}", site.healthy_replicas, site.replicas),
             site.clients.to_owned(),
             site.certificate.to_owned(),
-            or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms))),
+            or_nothing(site.expires_at_ms.map(utc)),
         ]);
     }
     table.write(out)?;
@@ -136,7 +136,7 @@ fn write_table(out: &mut Out<'_>, sites: &[Site]) -> io::Result<()> {
         if let Some(error) = &site.error
             && seen.insert(&site.domain)
         {
-            let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", out.time(at_ms)));
+            let next = site.next_attempt_at_ms.map(|at_ms| format!(" (next attempt: {})", utc(at_ms)));
             writeln!(out, "\n{}: {}{}", one_line(&site.domain), one_line(error), next.unwrap_or_default())?;
         }
     }
@@ -157,7 +157,22 @@ async fn renew(session: &mut Session<'_>, domain: &Domain) -> Result {
         return Err(Failure::unfinished(format!("cannot renew the certificate for {domain}: {error}")));
     }
     session.print(&site, |out| {
-        let expiry = or_nothing(site.expires_at_ms.map(|at_ms| out.time(at_ms)));
+        let expiry = or_nothing(site.expires_at_ms.map(utc));
         writeln!(out, "{domain}: renewed; the certificate expires at {expiry}")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::terminal::Terminal;
+
+    #[test]
+    fn terminal_shows_the_date_of_an_expiry() {
+        let terminal = Terminal { columns: || 120, rows: || 24, colour: false, can_redraw: true };
+        let site = Site::from(v1::IngressDomain { expires_at_ms: 4_102_444_800_000, ..Default::default() });
+        let mut screen = Vec::new();
+        write_table(&mut Out { terminal: Some(terminal), ..Out::piped(&mut screen) }, &[site]).unwrap();
+        assert!(String::from_utf8(screen).unwrap().contains("2100-01-01T00:00:00Z"));
+    }
 }

@@ -87,7 +87,7 @@ async fn keep_connected(session: &mut Session<'_>, channel: &watch::Sender<Chann
             }
             Err(failure) if failure.message() != reported => {
                 reported = failure.message();
-                session.reporter.line(format_args!("warning: {reported}; retrying"));
+                session.reporter.warning(format_args!("{reported}; retrying"));
             }
             Err(_) => {}
         }

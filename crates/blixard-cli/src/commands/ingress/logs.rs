@@ -39,7 +39,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result {
             found.warnings.push("requests arrive too fast, so some are left out".to_owned());
         }
         for warning in found.warnings.iter().filter(|warning| !known.contains(*warning)) {
-            session.reporter.line(format!("warning: {}", one_line(warning)));
+            session.reporter.warning(one_line(warning));
         }
         found.requests.iter().try_for_each(|request| write(session, request))?;
         session.out.flush()?;
