@@ -52,7 +52,7 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     expect(admin, &deploy("exec sleep infinity")?, 0, "deployed")?;
     expect(admin, &format!("{} --until-promotion", deploy("exec sleep infinity # two")?), 0, "promote")?;
     worker.shell("touch /usr/local/sick")?;
-    admin.shell("! blixard task run job; ! blixard backup create data")?;
+    admin.shell("! blixard task run job && ! blixard backup create data")?;
     for problem in [
         "deployment promote 2",
         "task default/job has failed in run 1",

@@ -42,6 +42,6 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell(
         "sed -i 's/^enable = true/enable = false/' /etc/blixard/blixardd.toml; systemctl start blixardd",
     )?;
-    host.shell("! systemctl is-active blixard-ingress; [ ! -e /run/blixard/ingress ]")?;
+    host.await_success("! systemctl is-active blixard-ingress && [ ! -e /run/blixard/ingress ]")?;
     host.await_success("blixard status | grep 'no host serves the domains'").map(drop)
 }

@@ -103,7 +103,7 @@ fn check_restore(KvmGuest { client, name }: KvmGuest<'_>, acked: u64) -> anyhow:
 fn task(client: &Host, hypervisor: &str) -> anyhow::Result<()> {
     let name = format!("{hypervisor}-task");
     let shown = client.shell(&format!(
-        "blixard deploy --no-wait {FLAKE}#{name}; ! blixard task wait {name} 2>&1; blixard vm show {name}"
+        "blixard deploy --no-wait {FLAKE}#{name}; ! blixard task wait {name} 2>&1 && blixard vm show {name}"
     ))?;
     let reason = shown.rsplit_once("exited with status 42 (").unwrap_or_default().1;
     ensure!(reason.contains("the argument is seven") && !reason.contains("anonymous-instance"), "{shown}");
