@@ -61,7 +61,7 @@ pub fn of_snapshot(state: &ClusterState, vm: &VmId, name: &SnapshotName) -> Opti
     let has_failed = state.vms.get(vm).is_some_and(|found| {
         found.failures > 0 || matches!(found.run, Run::Unplaced { why: Unplaced::Failed { .. } })
     });
-    let may_be_damaged = has_failed || state.is_in_doubt(vm);
+    let may_be_damaged = has_failed || state.awaits_data_choice(vm);
     let exists_elsewhere = |volume: &VolumeName| {
         // A snapshot from before identities has only the volume's name.
         let identity = snapshot.identities.get(volume);

@@ -166,7 +166,7 @@ pub fn derive(view: &ClusterView<'_>, measured: &Measurements) -> Problems {
     data::find(view, &mut found);
     vms::find(view, &mut found);
     egress::find(view, measured, &mut found);
-    found.open.retain(|problem| problem.tenant.as_ref().is_none_or(|tenant| view.sees(tenant)));
+    found.open.retain(|problem| problem.tenant.as_ref().is_none_or(|tenant| view.is_visible(tenant)));
     for problem in &mut found.open {
         problem.summary = view.redact(&problem.summary);
     }

@@ -3,7 +3,7 @@
 #![cfg(test)]
 
 // The core's fixture imports these from the root of its crate.
-use blixard_core::{access, cluster, model, scheduler, time};
+use blixard_core::{access, cluster, fencing, model, ports, scheduler, time};
 
 #[expect(dead_code, reason = "only the core's own tests use all of it")]
 #[path = "../../../blixard-core/src/fixture.rs"]

@@ -123,7 +123,7 @@ impl Search<'_> {
                 Err(_) if definition.backup.is_none() && !definition.auto_backup => continue,
                 Err(error) => {
                     let subject = if added.is_some() { "a volume" } else { "it" };
-                    found.doubt(id, &format!("{subject} {starts} empty, and the repository {repository} could not be checked for its backups: {error}"));
+                    found.require_consent(id, &format!("{subject} {starts} empty, and the repository {repository} could not be checked for its backups: {error}"));
                     continue;
                 }
             };
@@ -142,14 +142,14 @@ impl Search<'_> {
                     let with_volume = listed.clone().filter(|backup| backup.identities.contains_key(name));
                     let Some(newest) = with_volume.max_by_key(order) else { continue };
                     let restore = restore(newest, &format!(" {:.8}", newest.id));
-                    found.doubt(id, &format!("volume {name} starts empty, but has backups; to return all volumes to the last of them, deploy, and then {restore}"));
+                    found.require_consent(id, &format!("volume {name} starts empty, but has backups; to return all volumes to the last of them, deploy, and then {restore}"));
                 }
                 continue;
             }
             match (listed.max_by_key(order), unclaimed) {
                 (Some(newest), _) if newest.cluster == cluster => {
                     let restore = restore(newest, "");
-                    found.doubt(
+                    found.require_consent(
                         id,
                         &format!("it {starts} empty, but has backups; to get that data back, {restore}"),
                     );
@@ -160,7 +160,7 @@ impl Search<'_> {
                     found.warn(id, &format!("it waits, because only another cluster has backups of it; {}, or `blixard volume choose {id} --empty`", restore(newest, "")));
                 }
                 (None, Some(former)) => {
-                    found.doubt(id, &format!("it {starts} empty, while the repository {repository} has another cluster's backups of {former}, which is not deployed; if it is that VM, set `renamedFrom = \"{}\"`", former.name()));
+                    found.require_consent(id, &format!("it {starts} empty, while the repository {repository} has another cluster's backups of {former}, which is not deployed; if it is that VM, set `renamedFrom = \"{}\"`", former.name()));
                 }
                 (None, None) => {}
             }
@@ -225,7 +225,7 @@ mod tests {
         for search in searches(&cluster.state, &vms, &data, &found).values() {
             search.report(&cluster.state, Ok(&listed), cluster.at, &mut data, &mut found);
         }
-        found.doubts
+        found.empty_starts
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub struct Notes {
     /// The volumes that such a VM stops using.
     pub left_for_paths: Vec<VolumeId>,
     /// The warnings about data that a VM would start without. A deployment with any needs the user's consent.
-    pub doubts: Vec<String>,
+    pub empty_starts: Vec<String>,
     unused: Vec<VolumeId>,
 }
 
@@ -39,7 +39,7 @@ pub fn of(state: &ClusterState, vms: &[ValidatedVm], data: &DeployData, absent: 
         found.check_declaring_host(state, vm);
         found.check_volumes(state, vm);
         for text in covered_paths::of(state, vm).into_iter().chain(generated_secrets::renamed(state, vm)) {
-            found.doubt(&vm.vm, &text);
+            found.require_consent(&vm.vm, &text);
         }
         found.check_shares(state, vm);
         found.check_interfaces(vm);
@@ -77,8 +77,8 @@ impl Notes {
     }
 
     /// Warns that a VM starts without data that exists, or may exist.
-    pub fn doubt(&mut self, vm: &VmId, text: &str) {
-        self.doubts.push(format!("{vm}: {}", one_line(text)));
+    pub fn require_consent(&mut self, vm: &VmId, text: &str) {
+        self.empty_starts.push(format!("{vm}: {}", one_line(text)));
         self.warn(vm, text);
     }
 
@@ -182,7 +182,7 @@ impl Notes {
             if let Some((from, to)) =
                 mounted.zip(mount_point).filter(|(from, to)| Path::new(from) != Path::new(to))
             {
-                self.doubt(id, &format!("the mount point of volume {name} changes from {from} to {to}, so {from} starts without its files"));
+                self.require_consent(id, &format!("the mount point of volume {name} changes from {from} to {to}, so {from} starts without its files"));
             }
         }
         let unused = state
@@ -277,7 +277,7 @@ impl Notes {
                     share.source,
                     id.name()
                 );
-                self.doubt(&new.vm, &text);
+                self.require_consent(&new.vm, &text);
             }
         }
     }
@@ -299,7 +299,7 @@ impl Notes {
                 new.name,
                 remedy(state, &old, new)
             );
-            self.doubt(&new.vm, &text);
+            self.require_consent(&new.vm, &text);
             self.displaced.insert(old, new.clone());
         }
         for new in &empty {

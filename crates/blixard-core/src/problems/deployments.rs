@@ -63,7 +63,7 @@ fn is_of_repository(state: &ClusterState, record: &Deployment) -> bool {
 /// The deployments that wait for an operator or are being reverted, and each flake's latest one if it has failed.
 fn deployments(view: &ClusterView<'_>, found: &mut Problems) {
     let waiting = frozen::waiting(view.state, view.now);
-    let is_visible = |vm: &VmId| view.sees(vm.tenant());
+    let is_visible = |vm: &VmId| view.is_visible(vm.tenant());
     let mut newer = Vec::<FlakeIdentity<'_>>::new();
     for (&number, record) in
         view.state.rollouts.deployments.iter().rev().filter(|(_, record)| record.vms().any(is_visible))
@@ -112,7 +112,7 @@ fn evaluations(view: &ClusterView<'_>, found: &mut Problems) {
     for stale in view.state.evaluations.stale() {
         let mut deployed = view.state.vms.iter().filter(|(_, vm)| vm.source == stale.source);
         let is_recent = is_shown(stale.at, view.now);
-        if deployed.any(|(id, _)| view.sees(id.tenant())) || is_recent && view.grants.admin {
+        if deployed.any(|(id, _)| view.is_visible(id.tenant())) || is_recent && view.grants.admin {
             let summary = format!(
                 "a builder reused an outdated evaluation of {} in {}, which depends on the flake's store \
                  path; deploy it again",

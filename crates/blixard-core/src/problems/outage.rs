@@ -66,6 +66,6 @@ pub fn stopped_vms<'a>(view: &ClusterView<'a>, measured: &Measurements) -> BTree
         let running = measured.get(node).and_then(|host| host.running.as_ref());
         running.is_some_and(|running| !running.contains(&state.instance_name(id).for_host()))
     };
-    let stopped = state.vms.iter().filter(|(id, vm)| view.sees(id.tenant()) && is_stopped(id, &vm.run));
+    let stopped = state.vms.iter().filter(|(id, vm)| view.is_visible(id.tenant()) && is_stopped(id, &vm.run));
     stopped.map(|(id, _)| id).collect()
 }

@@ -106,7 +106,7 @@ pub fn is_lost(state: &ClusterState, node: &Node) -> bool {
 }
 
 impl ClusterView<'_> {
-    pub fn sees(&self, tenant: &TenantName) -> bool {
+    pub fn is_visible(&self, tenant: &TenantName) -> bool {
         self.grants.has(tenant, TenantRole::Viewer)
     }
 
@@ -116,7 +116,7 @@ impl ClusterView<'_> {
 
     /// The VMs of the caller's tenants, by name.
     pub fn vms(&self) -> impl Iterator<Item = VmRow<'_>> {
-        self.state.vms.iter().filter(|(id, _)| self.sees(id.tenant())).map(|(id, vm)| {
+        self.state.vms.iter().filter(|(id, _)| self.is_visible(id.tenant())).map(|(id, vm)| {
             let (status, _) = vm_status(self.state, id, vm, None, None);
             let problem = match status {
                 VmStatus::Failed if !self.state.is_task(vm) => Some(Severity::Critical),

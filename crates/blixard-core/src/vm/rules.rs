@@ -45,7 +45,7 @@ impl ClusterState {
     }
 
     /// Whether the VM waits for an operator's choice of its data, or for a restore.
-    pub fn is_in_doubt(&self, id: &VmId) -> bool {
+    pub fn awaits_data_choice(&self, id: &VmId) -> bool {
         self.blocker_needing_choice(id).is_some()
     }
 

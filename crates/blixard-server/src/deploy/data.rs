@@ -84,7 +84,7 @@ impl Resolved {
                 "the data on its host may need another value than that of the generated secret {secret}; set that value with \
                  `blixard secret set {secret}`"
             );
-            found.doubt(&vm.vm, &text);
+            found.require_consent(&vm.vm, &text);
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ impl Resolved {
                 let text = format!(
                     "its new path has no data, while the flake no longer uses {old}; check the path, or copy the data there"
                 );
-                found.doubt(&old.vm, &text);
+                found.require_consent(&old.vm, &text);
             }
         }
         self.check_inherited_secrets(vms, data, &mut found).await?;
@@ -130,10 +130,10 @@ impl Resolved {
             existing_backups::unapplied_repositories(state, vms, &flake.repository_tenants, &found)
         });
         for (vm, text) in unapplied {
-            found.doubt(vm, &text);
+            found.require_consent(vm, &text);
         }
-        if !found.doubts.is_empty() && !self.order.starts_empty {
-            return Err(DeployError::StartsEmpty(found.doubts));
+        if !found.empty_starts.is_empty() && !self.order.starts_empty {
+            return Err(DeployError::StartsEmpty(found.empty_starts));
         }
         data.displaced = found.displaced;
         data.notes.clone_from(&found.notes);

@@ -106,7 +106,7 @@ impl Resolved {
             let unkept =
                 answers.get(&guest.host).and_then(|answer| answer.unkept.get(&guest.instance.to_string()));
             if let Some(loss) = unkept.and_then(|unkept| guest.loss(&unkept.paths)) {
-                notes.doubt(&guest.vm, &loss);
+                notes.require_consent(&guest.vm, &loss);
             }
         }
     }

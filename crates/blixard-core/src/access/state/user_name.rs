@@ -36,7 +36,7 @@ impl FromStr for UserName {
         let mut bytes = [0; MAX_BYTES];
         match bytes.get_mut(..text.len()) {
             Some(start) if !text.is_empty() && text.bytes().all(allowed) => {
-                start.copy_from_slice(text.as_bytes())
+                start.copy_from_slice(text.as_bytes());
             }
             _ => return Err(UserNameError(text.to_owned())),
         }

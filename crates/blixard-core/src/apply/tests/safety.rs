@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::{deploy_of, no_answer};
 use crate::fixture::{
-    Cluster, daemon, definition, delete, deploy, desired, discard, facts, failed, place, report_of, restart,
+    Cluster, daemon, definition, delete, desired, discard, facts, failed, place, report_of, restart,
     running, session, spec, starting, vm,
 };
 use crate::model::command::{AdmitNode, Command, MembershipCommand, Outcome, TakeOver, VmChange};

@@ -75,7 +75,8 @@ impl ClusterState {
                 self.volumes.contains_key(id)
             }
         });
-        let held = self.data.holds.keys().chain(self.abandoned.keys()).filter(|id| self.is_in_doubt(id));
+        let held =
+            self.data.holds.keys().chain(self.abandoned.keys()).filter(|id| self.awaits_data_choice(id));
         for id in held.cloned().collect::<Vec<_>>() {
             self.stop_for_operation(&id, context);
         }

@@ -74,7 +74,7 @@ impl ClusterState {
         let writer = tried.or(rollback.map(|rollback| rollback.from)).or(vm.map(|vm| vm.target));
         self.return_to_generation(&operation, context)?;
         if !operation.is_trial {
-            let needed_choice = self.is_in_doubt(id);
+            let needed_choice = self.awaits_data_choice(id);
             self.restart_trial(id);
             self.clear_hold(id);
             // The end of the restore removes this hold. A return to the earlier data does not.

@@ -28,8 +28,8 @@ impl HealthStatus {
 impl VmMemory {
     /// Whether the hypervisor must be asked. A guest that passes its checks runs, so an idle host asks few of them.
     pub fn may_be_paused(&self) -> bool {
-        let is_in_doubt = self.paused.is_some() || self.checks != Checks::Passed || self.checks_only_ports;
-        self.active.is_some() && self.work == Work::Idle && is_in_doubt
+        let may_be_paused = self.paused.is_some() || self.checks != Checks::Passed || self.checks_only_ports;
+        self.active.is_some() && self.work == Work::Idle && may_be_paused
     }
 
     /// Whether an earlier daemon reported a pause, which this one has neither confirmed nor seen ending.

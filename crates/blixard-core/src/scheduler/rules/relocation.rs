@@ -102,7 +102,7 @@ impl ClusterState {
         let Some(session) = session else { return Ok(()) };
         let others = self.vms.on(node).into_iter().filter(|&(other, _)| other != id);
         let then = |(other, record): (&VmId, &Vm)| match defined.get(other) {
-            Some(spec) => self.usage_with(other, of, Some(spec)),
+            Some(spec) => self.usage_with(other, record, Some(spec)),
             None => self.usage_of(other, record),
         };
         let used = others.map(then).fold(self.data.arriving_on(node), Usage::and);

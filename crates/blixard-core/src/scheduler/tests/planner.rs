@@ -1,7 +1,7 @@
 //! Property tests of the incremental planner against a rebuilt one, and against its explanations.
 
 use blixard_model::definition::Strategy as Order;
-use blixard_model::{Incarnation, Revision, Sha256Hash};
+use blixard_model::{Revision, Sha256Hash};
 use proptest::prelude::*;
 
 use super::super::explain::explain;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use blixard_api::hint::with_hint;
+use blixard_api::reason::is_revoked;
 use blixard_api::v1::cluster_service_client::ClusterServiceClient;
 use blixard_api::v1::peer_service_client::PeerServiceClient;
 use blixard_api::v1::{
@@ -27,9 +28,6 @@ use super::join::new_node_name;
 use super::status::in_time;
 use crate::cluster::leader::group;
 use crate::{keyring, status};
-
-/// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
-const REVOKED: &str = "CertificateRevoked";
 
 /// A rotation of the keys takes seconds, unless a node is down.
 const ROTATION_WAIT_MS: u64 = 20_000;
@@ -240,11 +238,6 @@ impl ClusterApi {
 
 fn gone() -> RemoveNodeResponse {
     RemoveNodeResponse { gone: true, ..RemoveNodeResponse::default() }
-}
-
-/// Whether another server rejected this server's certificate, which happens after its removal.
-fn is_revoked(status: &Status) -> bool {
-    status::first_line(status).contains(REVOKED)
 }
 
 /// The other servers that are not being removed.

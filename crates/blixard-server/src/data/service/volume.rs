@@ -37,7 +37,8 @@ impl DataApi {
         self.server.linearize().await?;
         let found = self.server.state.read(|state| {
             let run = state.vms.get(vm).map(|found| &found.run);
-            if state.is_in_doubt(vm) || matches!(run, Some(Run::Placed { phase: Phase::Running { .. }, .. }))
+            if state.awaits_data_choice(vm)
+                || matches!(run, Some(Run::Placed { phase: Phase::Running { .. }, .. }))
             {
                 return None;
             }

@@ -28,7 +28,7 @@ pub(super) fn search(
         }
     }
     groups.retain(|group, replicas| {
-        view.sees(group.tenant())
+        view.is_visible(group.tenant())
             && only.as_ref().is_none_or(|only| only == *group)
             && (search.occurs_in(group) || replicas.iter().any(|row| vm_matches(view, &search, row)))
     });

@@ -307,7 +307,7 @@ impl Model {
             Event::Systemd { node, .. } | Event::Lapse { node, .. } | Event::Death { node, .. }
                 if self.machines[node].suspended_until > self.now =>
             {
-                self.at(self.machines[node].suspended_until, event)
+                self.at(self.machines[node].suspended_until, event);
             }
             Event::Systemd { node, order, .. } => self.carry_out(node, order),
             Event::Lapse { node, era, .. } => self.lapse(node, era),

@@ -3,7 +3,7 @@
 use blixard_model::definition::{CheckTarget, Health};
 use blixard_model::{Epoch, GenerationNumber};
 
-use super::{active, run, run_with, started, unit};
+use super::{active, run_with, started, unit};
 use crate::fencing::assignment::{Assignment, Expectations, Intent, RunIntent};
 use crate::fixture::running;
 use crate::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
