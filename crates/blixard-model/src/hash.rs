@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use nix_derivation::NixHash;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+
+use crate::text::serde_as_text;
 
 /// A SHA-256 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,10 +28,9 @@ impl FromStr for Sha256Hash {
     type Err = HashError;
 
     fn from_str(text: &str) -> Result<Self, HashError> {
-        let refused = || HashError(text.to_owned());
         match NixHash::parse(text) {
             Ok(NixHash::Sha256(bytes)) => Ok(Self(bytes)),
-            _ => Err(refused()),
+            _ => Err(HashError(text.to_owned())),
         }
     }
 }
@@ -48,17 +48,7 @@ impl fmt::Debug for Sha256Hash {
     }
 }
 
-impl Serialize for Sha256Hash {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Sha256Hash {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        String::deserialize(input)?.parse().map_err(serde::de::Error::custom)
-    }
-}
+serde_as_text!(Sha256Hash);
 
 #[cfg(test)]
 mod tests {

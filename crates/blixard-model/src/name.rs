@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::text::serde_as_text;
 use crate::unit::{RunUnitName, UNIT_NAME_MAX};
 
 /// Maximum length of a name in bytes: a DNS label (RFC 1035 §2.3.4).
@@ -250,17 +251,7 @@ impl FromStr for VmId {
     }
 }
 
-impl Serialize for VmId {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for VmId {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        String::deserialize(input)?.parse().map_err(serde::de::Error::custom)
-    }
-}
+serde_as_text!(VmId);
 
 /// The ID of a volume: `vm:volume`, with the VM as in [`VmId`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -287,17 +278,7 @@ impl FromStr for VolumeId {
     }
 }
 
-impl Serialize for VolumeId {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for VolumeId {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        String::deserialize(input)?.parse().map_err(serde::de::Error::custom)
-    }
-}
+serde_as_text!(VolumeId);
 
 impl VmName {
     /// The VM name of a microvm.nix guest. Configurations often have names such as `web-x86_64`, which are not valid host

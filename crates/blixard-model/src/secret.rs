@@ -3,8 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
-
+use crate::text::serde_as_text;
 use crate::{NameError, TenantName};
 
 /// Maximum size of a secret's value in bytes.
@@ -84,17 +83,7 @@ impl FromStr for SecretId {
     }
 }
 
-impl Serialize for SecretId {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for SecretId {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        String::deserialize(input)?.parse().map_err(serde::de::Error::custom)
-    }
-}
+serde_as_text!(SecretId);
 
 #[cfg(test)]
 mod tests {

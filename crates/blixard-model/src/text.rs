@@ -1,4 +1,4 @@
-//! Helpers for the text of messages.
+//! Helpers for the text of messages, and for values that are stored as text.
 
 use std::fmt::Display;
 
@@ -21,6 +21,25 @@ pub fn one_line(text: &str) -> String {
     }
     line
 }
+
+/// Stores a type as the string that its `Display` writes, and reads it back with its `FromStr`.
+macro_rules! serde_as_text {
+    ($name:ident) => {
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+                out.collect_str(self)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+                let text: String = serde::Deserialize::deserialize(input)?;
+                text.parse().map_err(serde::de::Error::custom)
+            }
+        }
+    };
+}
+pub(crate) use serde_as_text;
 
 #[cfg(test)]
 mod tests {
