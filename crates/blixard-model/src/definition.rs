@@ -236,6 +236,8 @@ const fn enabled() -> bool {
     true
 }
 
+/// Whether a value is its type's default. Fields that were added to the schema later are only serialised when set, so
+/// that the hashes of older specs do not change.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -43,7 +43,8 @@ impl FailureReason {
     }
 
     pub fn has_cause(&self, cause: FailureCause) -> bool {
-        self.cause.map_or_else(|| legacy::failure::names_cause(&self.text, cause), |own| own == cause)
+        self.cause
+            .map_or_else(|| legacy::failure::names_cause(&self.text, cause), |recorded| recorded == cause)
     }
 
     /// The status of [`FailureCause::Exited`].

@@ -37,8 +37,7 @@ pub struct RunUnitName(String);
 impl RunUnitName {
     /// The name of the systemd unit that runs this VM's hypervisor.
     pub fn of(vm: &VmId) -> Self {
-        let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
-        Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{RUN_SUFFIX}"))
+        Self(unit_name(vm, RUN_SUFFIX))
     }
 
     /// The length of [`Self::of`], without allocating. The leader parses the ID of every VM in every heartbeat.
@@ -95,8 +94,7 @@ pub struct FilesUnitName(String);
 impl FilesUnitName {
     /// The name of the systemd unit that serves this VM's virtiofs shares.
     pub fn of(vm: &VmId) -> Self {
-        let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
-        Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{FILES_SUFFIX}"))
+        Self(unit_name(vm, FILES_SUFFIX))
     }
 
     /// The name of the virtiofs unit that accompanies a hypervisor unit, or `None` if that does not belong to a VM.
@@ -123,8 +121,7 @@ pub struct StopUnitName(String);
 impl StopUnitName {
     /// The name of the systemd unit that runs this VM's shutdown program.
     pub fn of(vm: &VmId) -> Self {
-        let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
-        Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{STOP_SUFFIX}"))
+        Self(unit_name(vm, STOP_SUFFIX))
     }
 
     /// The name as text.
@@ -154,6 +151,12 @@ pub fn tenant_slice(tenant: &TenantName) -> String {
 /// The slice of a tenant's VMs with `onPartition = "keep"`, outside `blixard.slice`.
 pub fn tenant_keep_slice(tenant: &TenantName) -> String {
     format!("blixardkeep-{}.slice", escape(tenant.as_str()))
+}
+
+fn unit_name(vm: &VmId, suffix: &str) -> String {
+    let tenant = escape(vm.tenant().as_str());
+    let name = escape(vm.name().as_str());
+    format!("{VM_UNIT_PREFIX}{tenant}-{name}{suffix}")
 }
 
 /// Escapes one component of a systemd unit name. Names hold only `a-z`, `0-9` and `-`, of which systemd escapes the

@@ -148,7 +148,7 @@ mod guest_options {
 
     /// The type and limits of the value itself, without its children.
     fn facts(schema: &Value, choices: &[&Value]) -> Map<String, Value> {
-        let constants = choices.iter().copied().chain([schema]).filter_map(|one| one.get("const"));
+        let constants = choices.iter().copied().chain([schema]).filter_map(|choice| choice.get("const"));
         let constants: Vec<&Value> = constants.collect();
         let words = if constants.is_empty() { schema.get("enum").cloned() } else { Some(json!(constants)) };
         let (kind, nullable) = match &schema["type"] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Definition, InterfaceKind, Protocol};
+use super::{Definition, Protocol};
 
 /// A resource that only one VM may have at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,9 +44,9 @@ impl Definition {
     /// The resources that only this VM may have, such as its MAC addresses. A user-mode interface claims nothing,
     /// because no other VM can see its name or address.
     pub fn claims(&self) -> BTreeSet<Claim> {
-        let outside = self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User);
-        let of_interface = outside
-            .flat_map(|one| [Claim::Interface(one.id.clone()), Claim::Mac(one.mac.to_ascii_lowercase())]);
+        let of_interface = self.host_interfaces().flat_map(|interface| {
+            [Claim::Interface(interface.id.clone()), Claim::Mac(interface.mac.to_ascii_lowercase())]
+        });
         let ports = self.ports.values().filter_map(|port| Some(Claim::Port(port.protocol, port.publish?)));
         let on_lans = self.lans().filter_map(|(_, mac)| Some(Claim::Mac(mac?.to_ascii_lowercase())));
         of_interface.chain(on_lans).chain(self.vsock_cid.map(Claim::VsockCid)).chain(ports).collect()

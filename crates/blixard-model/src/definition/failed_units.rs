@@ -26,8 +26,8 @@ pub fn is_unit_name(text: &str) -> bool {
 
 /// Describes units, given as pairs of name and state: "unit nginx.service is failed".
 pub fn describe<N: AsRef<str>, S: AsRef<str>>(units: &[(N, S)]) -> String {
-    let one = |(name, state): &(N, S)| format!("unit {} is {}", name.as_ref(), state.as_ref());
-    let mut parts: Vec<String> = units.iter().take(NAMED_MAX).map(one).collect();
+    let describe_unit = |(name, state): &(N, S)| format!("unit {} is {}", name.as_ref(), state.as_ref());
+    let mut parts: Vec<String> = units.iter().take(NAMED_MAX).map(describe_unit).collect();
     if units.len() > NAMED_MAX {
         parts.push(format!("and {} more", units.len() - NAMED_MAX));
     }

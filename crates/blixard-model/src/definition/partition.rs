@@ -1,6 +1,7 @@
 //! The default and the limits of `placement.onPartition`.
 
-use super::{Definition, InterfaceKind, OnPartition, SpecError, SpecProblem, VmKind, VolumeKind};
+use super::input::rule_broken;
+use super::{Definition, OnPartition, SpecError, VmKind, VolumeKind};
 
 impl Definition {
     /// Whether the VM keeps running when its host is cut off from the cluster.
@@ -30,7 +31,7 @@ impl Definition {
         } else {
             return Ok(());
         };
-        super::input::rule_broken(format!("volumes[{at}].kind"), &"rbd", rule)
+        rule_broken(format!("volumes[{at}].kind"), &"rbd", rule)
     }
 
     /// Checks that two instances of a VM with `onPartition = "replace"` can run at the same time without harm.
@@ -41,15 +42,14 @@ impl Definition {
             "a task must not run twice; use `stop`"
         } else if self.has_volume(VolumeKind::Local) || self.has_volume(VolumeKind::Shared) {
             "two instances cannot use one local or shared volume; make the volume `ephemeral`, or use `auto`"
-        } else if self.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User) {
+        } else if self.host_interfaces().next().is_some() {
             "two instances would have the same MAC address; use an interface of kind `user`, or use `stop`"
         } else if self.is_on_lan() {
             "two instances would have the same MAC address on the LAN; use only the cluster network, or use `stop`"
         } else {
             return Ok(());
         };
-        let problem = SpecProblem::Rule { value: "replace".to_owned(), rule };
-        Err(SpecError { key: "placement.onPartition".to_owned(), problem })
+        rule_broken("placement.onPartition".to_owned(), &"replace", rule)
     }
 }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::is_default;
+
 /// Where a VM may run, and what happens to it in a network partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -56,12 +58,6 @@ pub enum MovePolicy {
     Restart,
     /// Not at all, even while the VM is stopped.
     Never,
-}
-
-/// Whether a value is its type's default. Fields that were added to the schema later are only serialised when set, so
-/// that the hashes of older specs do not change.
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// How to choose among the eligible hosts.
@@ -127,7 +123,7 @@ pub enum ConstraintOperator {
 impl Constraint {
     /// Whether the constraint holds for a host's value of the label.
     pub fn holds(&self, value: Option<&str>) -> bool {
-        let listed = value.is_some_and(|value| self.values.iter().any(|one| one == value));
+        let listed = value.is_some_and(|value| self.values.iter().any(|listed_value| listed_value == value));
         match self.operator {
             ConstraintOperator::In => listed,
             ConstraintOperator::NotIn => !listed,

@@ -121,7 +121,9 @@ impl HttpRoute {
             let rule = "`paths`, `redirectFrom`, `responseHeaders`, `speaks` and `auth` need `domains`";
             return rule_broken("ports".to_owned(), &name, rule);
         }
-        if let Some(from) = self.redirect_from.first().filter(|_| route.host_name().is_none()) {
+        if route.host_name().is_none()
+            && let Some(from) = self.redirect_from.first()
+        {
             return rule_broken(key("redirectFrom"), from, "this needs a domain that is no wildcard");
         }
         range(&key("responseHeaders"), self.response_headers.len() as u64, 0..=ENTRIES_MAX)?;
@@ -136,7 +138,10 @@ impl HttpRoute {
         self.auth.iter().try_for_each(|auth| auth.validate(&key("auth"), spec))?;
         // The guest may read a path differently than the proxy does, so another route to its port would be a way in.
         let is_guarded = self.auth.is_some() || !self.paths.is_empty() && !route.allow_clients.is_empty();
-        let Some(guarded) = spec.ports.get(name).filter(|_| is_guarded) else { return Ok(()) };
+        if !is_guarded {
+            return Ok(());
+        }
+        let Some(guarded) = spec.ports.get(name) else { return Ok(()) };
         if let Some(number) = guarded.publish {
             return rule_broken(key("publish"), &number, "a published port would bypass `auth`; remove it");
         }

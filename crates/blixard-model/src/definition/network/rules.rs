@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{NetworkMode, Port};
 use crate::definition::device::is_mac;
 use crate::definition::input::{duplicate, is_file_name, range, rule_broken};
-use crate::definition::{CheckTarget, Definition, InterfaceKind, PathPrefix, SpecError, SpecProblem};
+use crate::definition::{CheckTarget, Definition, InterfaceKind, PathPrefix, SpecError};
 use crate::settings::SUBNETS_MAX;
 
 /// How the names of the links begin that Blixard creates for a VM.
@@ -58,7 +58,9 @@ impl Definition {
 
     fn check_network_mode(&self) -> Result<(), SpecError> {
         let Some(network) = &self.network else { return Ok(()) };
-        if let Some(tenant) = network.allow_from.first().filter(|_| !self.uses_cluster_network()) {
+        if !self.uses_cluster_network()
+            && let Some(tenant) = network.allow_from.first()
+        {
             return rule_broken("network.allowFrom".to_owned(), tenant, NEEDS_CLUSTER);
         }
         range("network.allowTo", network.allow_to.len() as u64, 0..=SUBNETS_MAX as u64)?;
@@ -125,8 +127,7 @@ pub(in crate::definition) fn check_egress(definition: &Definition) -> Result<(),
         return Ok(());
     }
     let rule = "this needs `network.mode = \"cluster\"`, or an interface of the kind `user` or `tap`";
-    let problem = SpecProblem::Rule { value: network.limit().to_string(), rule };
-    Err(SpecError { key: "network.egress".to_owned(), problem })
+    rule_broken("network.egress".to_owned(), &network.limit(), rule)
 }
 
 /// Refuses a sign-in that another interface of the VM would bypass, unless the port allows that.
@@ -140,8 +141,7 @@ pub(in crate::definition) fn check_other_interfaces(definition: &mut Definition)
         if has_others && !auth.allow_other_interfaces {
             let rule = "the VM's own `interfaces` or `network.lans` would bypass the sign-in; remove them, or set \
                  `auth.allowOtherInterfaces = true` and keep the port closed on them";
-            let problem = SpecProblem::Rule { value: auth.vm.clone(), rule };
-            return Err(SpecError { key: format!("ports.{name}.auth.vm"), problem });
+            return rule_broken(format!("ports.{name}.auth.vm"), &auth.vm, rule);
         }
         auth.allow_other_interfaces = has_others;
     }
@@ -153,12 +153,8 @@ pub(in crate::definition) fn check_guarded_paths(ports: &BTreeMap<String, Port>)
     let is_below =
         |path: &PathPrefix, prefix: &PathPrefix| crate::path_set::is_below(path.trimmed(), prefix.trimmed());
     for (name, port) in ports {
-        let refuse = |key: &str, path: &PathPrefix, rule| {
-            Err(SpecError {
-                key: format!("ports.{name}.{key}"),
-                problem: SpecProblem::Rule { value: path.to_string(), rule },
-            })
-        };
+        let refuse =
+            |key: &str, path: &PathPrefix, rule| rule_broken(format!("ports.{name}.{key}"), path, rule);
         let is_served = |path| {
             port.paths.is_empty()
                 || port.paths.iter().any(|served| is_below(path, served) || is_below(served, path))

@@ -20,8 +20,8 @@ pub fn is_plain_directory(path: &str) -> bool {
 }
 
 /// Whether two paths are equal, or one contains the other.
-pub fn paths_overlap(one: &str, other: &str) -> bool {
-    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
+pub fn paths_overlap(path: &str, other: &str) -> bool {
+    Path::new(path).starts_with(other) || Path::new(other).starts_with(path)
 }
 
 impl Definition {
