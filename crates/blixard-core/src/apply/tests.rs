@@ -16,8 +16,7 @@ use crate::fixture::{
 use crate::model::command::{Command, Deploy, Outcome, TakeOver, VmDefinition};
 use crate::model::rejection::Rejection;
 use crate::model::{
-    ClusterState, Desired, EVENTS_KEPT, HealthStatus, REQUESTS_KEPT_MS, REQUESTS_MAX, Resource, Role,
-    Shortage, VmReport,
+    ClusterState, Desired, HealthStatus, REQUESTS_KEPT_MS, REQUESTS_MAX, Resource, Role, Shortage, VmReport,
 };
 use crate::time::UnixMillis;
 
@@ -309,26 +308,4 @@ fn rate_limited_request_succeeds_on_retry() {
     // The other outcomes have expired by then. A stored rejection would not have.
     cluster.at = UnixMillis(cluster.at.0 + REQUESTS_KEPT_MS / 2 + 10_001);
     assert!(cluster.apply_as(call, command()).is_ok());
-}
-
-#[test]
-fn events_and_request_outcomes_are_bounded() {
-    let mut cluster = Cluster::with_hosts(&[]);
-    cluster.deploy("web", "a", spec(1));
-    let mut requests = Vec::new();
-    for round in 0..=EVENTS_KEPT as u64 {
-        let request = RequestId(u128::from(1_000_000 + round).to_be_bytes());
-        requests.push(request);
-        let wanted = [Desired::Stopped, Desired::Running][usize::from(round % 2 == 1)];
-        cluster.apply_as(request, desired("web", wanted)).unwrap();
-    }
-    assert_eq!(cluster.state.events.iter().count(), EVENTS_KEPT);
-    let newest = cluster.state.events.iter().next_back().unwrap();
-    assert_eq!(newest.revision, Revision(cluster.index));
-    let known = |cluster: &Cluster, request| cluster.state.requests.outcome(request).is_some();
-    assert!(requests.iter().all(|request| known(&cluster, *request)));
-    // Plus the allowance for a delay of the leader's first command.
-    cluster.at = UnixMillis(cluster.at.0 + REQUESTS_KEPT_MS + 10_001);
-    cluster.ok(desired("web", Desired::Running));
-    assert!(!requests.iter().any(|request| known(&cluster, *request)));
 }

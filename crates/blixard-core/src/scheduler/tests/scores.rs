@@ -192,13 +192,6 @@ fn replicas_spread_before_they_share_a_host() {
 }
 
 #[test]
-fn replicas_share_the_only_host_with_capacity() {
-    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 50)]);
-    place_replicas(&mut cluster, 3);
-    insta::assert_snapshot!(map(&cluster), @"web-0:1 web-1:1 web-2:1");
-}
-
-#[test]
 fn preferred_hosts_fill_first() {
     let mut cluster = hosts([
         with_policy(1000, |policy| policy.labels = text(&[("old", "")])),

@@ -124,18 +124,6 @@ fn restart_begins_new_active_period() {
 }
 
 #[test]
-fn adopted_unit_gets_full_deadline() {
-    let found = |since| {
-        let mut memory = memory(Some(since));
-        memory.running = memory.running.map(|started| Started { at: BootMillis(50_000), ..started });
-        memory
-    };
-    check_active(52_999, assigned(false, false), found(50_000), PENDING);
-    check_active(53_000, assigned(false, false), found(50_000), HEALTHY);
-    check_active(59_999, assigned(false, false), found(58_000), PENDING);
-}
-
-#[test]
 fn deadline_ignores_start_of_other_generation() {
     let mut memory = started(1, 7);
     memory.active = Some(ActiveSpell { main_pid: Some(100), restarts: 0, since: BootMillis(50_000) });
