@@ -84,13 +84,8 @@ impl Ceph {
         services: Arc<dyn Services>,
         state_dir: &Path,
     ) -> Self {
-        Self {
-            access,
-            programs,
-            services,
-            scratch: state_dir.join("rbd"),
-            attaching: parking_lot::Mutex::default(),
-        }
+        let scratch = state_dir.join("rbd");
+        Self { access, programs, services, scratch, attaching: parking_lot::Mutex::default() }
     }
 
     fn command(&self, argv: Vec<String>, access: Access) -> SandboxedProgram {

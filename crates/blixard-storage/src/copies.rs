@@ -33,8 +33,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use blixard_core::data::backups::ListedBackup;
-use blixard_core::data::state::{FoundVolume, Images, SnapshotKey};
+use blixard_core::data::state::{FoundVolume, Image, Images, SnapshotKey};
 use blixard_core::fencing::assignment::data::{Export, Step, WorkKey};
+use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{
     BackupQuery, Copies, CopyError, ImageReader, Job, ProgressSink, RepositoryAccess,
@@ -43,11 +44,12 @@ use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::Migrations;
 use blixard_core::ports::mirror::{DiskFiles, Mirrors};
 use blixard_core::ports::pause::Pauses;
+use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_model::{VmId, VolumeId, VolumeName};
 
 use crate::DiskVolumes;
-use crate::disk::{blocking, failed, make_dir, names, remove, sync};
+use crate::disk::{blocking, failed, make_dir, names, remove, remove_except, sync};
 use crate::places::Purpose;
 use crate::program::Programs;
 use crate::restic::Restic;
@@ -76,6 +78,20 @@ fn copies_dir(state_dir: &Path, vm: &VmId) -> PathBuf {
     state_dir.join("copies").join(vm.tenant().as_str()).join(vm.name().as_str())
 }
 
+/// An image that needs no file system, because a copy fills it.
+fn unformatted(name: &VolumeName, image: &Image, made: Creation) -> VolumeImage {
+    VolumeImage {
+        name: name.clone(),
+        image: image.image.clone(),
+        size_mib: image.size_mib,
+        origin: ImageOrigin::Local { instance: image.instance, made },
+        fs_type: None,
+        label: None,
+        is_9p: false,
+        may_have_overlay: false,
+    }
+}
+
 /// For work that belongs to no operation.
 fn unreported() -> ProgressSink {
     Arc::new(|_, _| ())
@@ -90,16 +106,8 @@ impl DiskCopies {
         programs: Programs,
         restic: Restic,
     ) -> Self {
-        Self {
-            volumes,
-            mirrors,
-            migrations,
-            pauses: None,
-            programs,
-            restic,
-            ceph: None,
-            releasing: Arc::default(),
-        }
+        let releasing = Arc::default();
+        Self { volumes, mirrors, migrations, pauses: None, programs, restic, ceph: None, releasing }
     }
 
     #[must_use]
@@ -176,16 +184,13 @@ impl DiskCopies {
         self.link_shares(job, &from).await?;
         let mut order = job.order.clone();
         order.volumes.retain(|name, volume| !volume.backing().is_directory() && !except.contains(name));
-        let open = move || {
-            order
-                .volumes
-                .keys()
-                .map(|name| {
-                    file::Pair::new(file::open(&from, order.stored_name(name))?, &image_in(&work, name))
-                })
-                .collect()
-        };
-        file::copy_all(blocking(open).await?, Arc::clone(&job.progress)).await
+        let pairs = blocking(move || {
+            let open =
+                |name| file::Pair::new(file::open(&from, order.stored_name(name))?, &image_in(&work, name));
+            order.volumes.keys().map(open).collect()
+        });
+        file::copy_all(pairs.await?, Arc::clone(&job.progress)).await?;
+        self.finish_copy(job).await
     }
 
     async fn keep(&self, job: &Job, snapshot: &SnapshotKey) -> Result<(), CopyError> {
@@ -223,14 +228,13 @@ impl DiskCopies {
             Some(Step::Capture { attached }) => {
                 self.prepare_sources(&job).await?;
                 self.capture(&job, attached).await?;
+                self.finish_copy(&job).await?;
             }
             Some(Step::CaptureChanges { attached, upload }) => {
                 self.prepare_sources(&job).await?;
-                return self.prepare_backup(&job, attached, upload).await.map(|()| PhaseResult::default());
+                self.prepare_backup(&job, attached, upload).await?;
             }
-            Some(Step::Rename(rename)) => {
-                return self.rename(&job, rename).await.map(|()| PhaseResult::default());
-            }
+            Some(Step::Rename(rename)) => self.rename(&job, rename).await?,
             Some(Step::CopySnapshot(snapshot)) => self.copy_snapshot(&job, &job.vm, snapshot).await?,
             Some(Step::CopyExport(Export { vm, snapshot: Some(snapshot), .. })) => {
                 self.copy_snapshot(&job, vm, snapshot).await?;
@@ -241,12 +245,10 @@ impl DiskCopies {
             }
             Some(Step::Download(id)) => return self.download(&job, id).await,
             Some(Step::Undo(snapshot)) => return self.undo_restore(&job, snapshot).await,
-            Some(Step::Keep(snapshot)) => {
-                return self.keep(&job, snapshot).await.map(|()| PhaseResult::default());
-            }
+            Some(Step::Keep(snapshot)) => self.keep(&job, snapshot).await?,
             Some(Step::Install { vm, kept }) => return self.install(&job, vm, kept.as_ref()).await,
             Some(Step::Upload(upload)) => return self.upload(&job, upload).await,
-            Some(Step::Reserve) => return self.reserve(&job).await.map(|()| PhaseResult::default()),
+            Some(Step::Reserve) => self.reserve(&job).await?,
             Some(
                 Step::Send(_)
                 | Step::DigestClosure(_)
@@ -255,11 +257,9 @@ impl DiskCopies {
                 | Step::Offer { .. }
                 | Step::Fetch { .. },
             )
-            | None => {
-                return Ok(PhaseResult::default());
-            }
+            | None => {}
         }
-        self.finish_copy(&job).await.map(|()| PhaseResult::default())
+        Ok(PhaseResult::default())
     }
 
     /// The last part of each step that fills the work directory.
@@ -289,8 +289,7 @@ impl DiskCopies {
             }
         }
         blocking(move || {
-            let mut others = names(&work)?.into_iter().filter(|name| Some(name) != kept.as_ref());
-            others.try_for_each(|name| remove(&work.join(name)))?;
+            remove_except(&work, |path| kept.as_ref().is_some_and(|kept| path.ends_with(kept)))?;
             // Release 0.2 kept a whole copy of the last backup.
             remove(&unused.join("backup"))?;
             if keeps_backup { Ok(()) } else { remove(&unused.join(backup::CHAIN)) }
@@ -337,14 +336,11 @@ impl Copies for DiskCopies {
     async fn run(&self, job: Job) -> Result<PhaseResult, CopyError> {
         let (vm, identities) = (job.vm.clone(), job.order.identities.clone());
         let result = self.run_step(job).await.map_err(|error| match error {
-            CopyError::Volume(blixard_core::ports::volumes::VolumeError::Disk { cause, path, .. })
+            CopyError::Volume(VolumeError::Disk { cause, path, .. })
                 if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
             {
-                file::no_space(&if Path::new(&path).starts_with(self.root()) {
-                    self.root()
-                } else {
-                    path.into()
-                })
+                let is_copy = Path::new(&path).starts_with(self.root());
+                file::no_space(&if is_copy { self.root() } else { path.into() })
             }
             other => other,
         })?;

@@ -4,7 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use atomic_write_file::AtomicWriteFile;
@@ -13,9 +13,19 @@ use blixard_core::ports::volumes::VolumeError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> CopyError + use<> {
+pub(crate) fn disk_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> VolumeError + use<> {
     let path = path.display().to_string();
-    move |cause| VolumeError::Disk { action, path: path.clone(), cause }.into()
+    move |cause| VolumeError::Disk { action, path: path.clone(), cause }
+}
+
+/// A [`disk_error`] during a copy.
+pub(crate) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> CopyError + use<> {
+    let error = disk_error(action, path);
+    move |cause| error(cause).into()
+}
+
+pub(crate) fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
+    removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(
@@ -47,10 +57,14 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 /// Replaces a file atomically and durably.
-pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = AtomicWriteFile::open(path)?;
-    file.write_all(&serde_json::to_vec_pretty(value)?)?;
+    file.write_all(bytes)?;
     file.commit()
+}
+
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    write_atomically(path, &serde_json::to_vec_pretty(value)?)
 }
 
 pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<(), CopyError> {
@@ -77,16 +91,19 @@ pub(crate) fn make_dir(root: &Path, dir: &Path) -> Result<(), CopyError> {
 pub(crate) fn remove(path: &Path) -> Result<(), CopyError> {
     let removed = fs::symlink_metadata(path)
         .and_then(|found| if found.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) });
-    match removed {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", path)(error)),
-        _ => Ok(()),
-    }
+    ignore_missing(removed).map_err(failed("remove", path))
+}
+
+/// Removes the entries of a directory that are not needed.
+pub(crate) fn remove_except(dir: &Path, is_needed: impl Fn(&PathBuf) -> bool) -> Result<(), CopyError> {
+    let paths = names(dir)?.into_iter().map(|name| dir.join(name));
+    paths.filter(|path| !is_needed(path)).try_for_each(|path| remove(&path))
 }
 
 /// The names in a directory. A missing one has none.
 pub(crate) fn names(dir: &Path) -> Result<Vec<String>, CopyError> {
     let listed = fs::read_dir(dir)
-        .and_then(|all| all.map(|one| Ok(one?.file_name().to_string_lossy().into_owned())).collect());
+        .and_then(|all| all.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect());
     match listed {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         listed => listed.map_err(failed("list", dir)),

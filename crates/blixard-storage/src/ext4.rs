@@ -39,7 +39,7 @@ pub(crate) fn number(bytes: &[u8], at: usize, length: usize) -> u64 {
     bytes.iter().skip(at).take(length).rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
 
-pub(crate) fn small(number: u64) -> usize {
+pub(crate) fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
@@ -121,19 +121,15 @@ impl<D: ReadAt> Ext4<D> {
     /// Reads within one block, or across blocks that the journal does not replace.
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         if let Some(copy) = self.replayed.get(&(offset / self.block_bytes)) {
-            return Ok(copy
-                .read(self)?
-                .into_iter()
-                .skip(small(offset % self.block_bytes))
-                .take(length)
-                .collect());
+            let within = to_usize(offset % self.block_bytes);
+            return Ok(copy.read(self)?.into_iter().skip(within).take(length).collect());
         }
         let mut bytes = vec![0; length];
         self.disk.fill(&mut bytes, offset).map(|()| bytes)
     }
 
     fn block(&self, block: u64) -> io::Result<Vec<u8>> {
-        self.read(block * self.block_bytes, small(self.block_bytes))
+        self.read(block * self.block_bytes, to_usize(self.block_bytes))
     }
 
     fn inode(&self, id: u64) -> io::Result<Inode> {
@@ -153,11 +149,11 @@ impl<D: ReadAt> Ext4<D> {
             1024 / self.block_bytes + 1 + index
         };
         let start = block.checked_mul(self.block_bytes).ok_or_else(damaged)?;
-        let descriptor = self.read(start + group % per_block * width, small(width))?;
+        let descriptor = self.read(start + group % per_block * width, to_usize(width))?;
         let table = number(&descriptor, 0x28, 2) << 32 | number(&descriptor, 8, 4);
         let size = self.field(0x58, 2);
-        self.read(table * self.block_bytes + (id - 1) % per_group * size, small(size.clamp(128, INODE_BYTES)))
-            .map(Inode)
+        let offset = table * self.block_bytes + (id - 1) % per_group * size;
+        self.read(offset, to_usize(size.clamp(128, INODE_BYTES))).map(Inode)
     }
 
     fn extents(&self, inode: &Inode) -> io::Result<Extents> {
@@ -178,7 +174,7 @@ impl<D: ReadAt> Ext4<D> {
         if (number(node, 0, 2), number(node, 6, 2)) != (0xf30a, depth) {
             return Err(damaged());
         }
-        for entry in node.chunks(12).skip(1).take(small(number(node, 2, 2))) {
+        for entry in node.chunks(12).skip(1).take(to_usize(number(node, 2, 2))) {
             let (first, length) = (number(entry, 0, 4), number(entry, 4, 2));
             if first < *next {
                 return Err(damaged());
@@ -198,7 +194,7 @@ impl<D: ReadAt> Ext4<D> {
     }
 
     fn link(&self, inode: &Inode) -> io::Result<Vec<u8>> {
-        if let Some(short) = inode.inline().get(..small(inode.size())).filter(|text| text.len() < 60) {
+        if let Some(short) = inode.inline().get(..to_usize(inode.size())).filter(|text| text.len() < 60) {
             return Ok(short.to_vec());
         }
         let mut target = Vec::new();
@@ -215,8 +211,8 @@ impl<D: ReadAt> Ext4<D> {
             let block = self.block(block)?;
             let mut rest = block.as_slice();
             while !rest.is_empty() {
-                let entry = rest.split_off(..small(number(rest, 4, 2))).ok_or_else(damaged)?;
-                let name = entry.get(8..8 + small(number(entry, 6, 1))).ok_or_else(damaged)?;
+                let entry = rest.split_off(..to_usize(number(rest, 4, 2))).ok_or_else(damaged)?;
+                let name = entry.get(8..8 + to_usize(number(entry, 6, 1))).ok_or_else(damaged)?;
                 if number(entry, 0, 4) != 0 && !matches!(name, b"." | b"..") {
                     entries.insert(name.to_vec(), number(entry, 0, 4));
                 }
@@ -239,12 +235,8 @@ impl<D: ReadAt> Read for Contents<'_, D> {
         let (block, within, wanted) =
             (self.offset / unit, self.offset % unit, length_before(self.size, self.offset, buffer.len()));
         let bytes = if let Some((start, count)) = locate(&self.extents, block) {
-            let end = self
-                .system
-                .replayed
-                .range(start + 1..start + count)
-                .next()
-                .map_or(start + count, |(next, _)| *next);
+            let replayed = self.system.replayed.range(start + 1..start + count).next();
+            let end = replayed.map_or(start + count, |(next, _)| *next);
             self.system.read(start * unit + within, length_before((end - start) * unit, within, wanted))?
         } else {
             let end = self.extents.range(block + 1..).next().map_or(self.size, |(next, _)| next * unit);
@@ -260,12 +252,8 @@ impl<D: ReadAt> Tree for Ext4<D> {
 
     fn status(&self, id: &u64) -> io::Result<Status> {
         let inode = self.inode(*id)?;
-        Ok(Status {
-            mode: inode.mode(),
-            owner: inode.owner(),
-            size: inode.size(),
-            modified_s: inode.modified_s(),
-        })
+        let modified_s = inode.modified_s();
+        Ok(Status { mode: inode.mode(), owner: inode.owner(), size: inode.size(), modified_s })
     }
 
     fn children(&self, id: &u64) -> io::Result<BTreeMap<Vec<u8>, u64>> {

@@ -24,20 +24,20 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Creates file systems on new disk images.
 #[derive(Debug, Clone)]
 pub(crate) struct Formatter {
-    /// Directory of the `mkfs` programs. `PATH` is searched if `None`.
-    dir: Option<PathBuf>,
+    /// Directory of the `mkfs` programs. `PATH` is searched if it is empty.
+    dir: PathBuf,
     limit: Duration,
 }
 
 impl Default for Formatter {
     fn default() -> Self {
-        Self { dir: None, limit: LIMIT }
+        Self { dir: PathBuf::new(), limit: LIMIT }
     }
 }
 
 impl Formatter {
     pub(crate) fn new(dir: PathBuf, limit: Duration) -> Self {
-        Self { dir: Some(dir), limit }
+        Self { dir, limit }
     }
 
     /// Creates the requested file system, if any, on a new disk image. `mkfs` gets the open descriptor, because a path
@@ -48,18 +48,16 @@ impl Formatter {
         let program = format!("mkfs.{}", fs_type.name());
         let failed = |reason: String| VolumeError::Format { volume: wanted.name.clone(), reason };
         let file = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-        let mut command = match &self.dir {
-            Some(dir) => Command::new(dir.join(&program)),
-            None => Command::new(&program),
-        };
+        let mut command = Command::new(self.dir.join(&program));
         command.args(arguments(fs_type, wanted.label.as_deref())).arg(file);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let cannot = |what: &str, cause| failed(format!("cannot {what} {program}: {cause}"));
         let mut child = command.spawn().map_err(|cause| cannot("start", cause))?;
-        let Some(status) = ended(&mut child, self.limit).map_err(|cause| cannot("wait for", cause))? else {
+        let Some(status) = wait_for(&mut child, self.limit).map_err(|cause| cannot("wait for", cause))?
+        else {
             let _ = child.kill();
-            let gone = ended(&mut child, KILL_LIMIT).is_ok_and(|status| status.is_some());
-            let left = if gone { "" } else { ", and cannot be killed" };
+            let has_exited = wait_for(&mut child, KILL_LIMIT).is_ok_and(|status| status.is_some());
+            let left = if has_exited { "" } else { ", and cannot be killed" };
             return Err(failed(format!("{program} timed out after {} ms{left}", self.limit.as_millis())));
         };
         if status.success() {
@@ -75,7 +73,7 @@ impl Formatter {
 }
 
 /// Blocks until the child exits. Returns `None` on timeout.
-fn ended(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStatus>> {
+fn wait_for(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStatus>> {
     let mut waited = Duration::ZERO;
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {

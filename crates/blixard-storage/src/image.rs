@@ -6,7 +6,7 @@
 mod shared;
 
 use std::fs::{DirBuilder, File};
-use std::io::{Error, ErrorKind};
+use std::io::ErrorKind;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -22,6 +22,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+use crate::disk::disk_error;
 use crate::format::Formatter;
 
 /// The Unix owner of a volume's disk image.
@@ -50,8 +51,7 @@ impl VmDir {
     /// Opens a VM's state directory, creating it as root if needed. It is chowned when the VM starts.
     pub(crate) fn make(state_dir: &Path, vm: &VmId) -> Result<Self, VolumeError> {
         let path = state_dir.join("vms").join(vm.tenant().as_str()).join(vm.name().as_str());
-        let shown = path.display().to_string();
-        let refused = |cause: Error| VolumeError::Disk { action: "create", path: shown.clone(), cause };
+        let refused = disk_error("create", &path);
         let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.is_dir()).collect();
         for dir in missing.into_iter().rev() {
             match DirBuilder::new().mode(0o700).create(dir) {
@@ -65,7 +65,7 @@ impl VmDir {
             fchmod(&dir, Mode::from_raw_mode(mode)).map_err(|error| refused(error.into()))?;
         }
         let dir = openat(CWD, &path, DIR, Mode::empty()).map_err(|error| refused(error.into()))?;
-        Ok(Self { dir, path: shown })
+        Ok(Self { dir, path: path.display().to_string() })
     }
 
     fn refused(&self, action: &'static str, image: &str) -> impl Fn(Errno) -> VolumeError {
@@ -80,7 +80,7 @@ impl VmDir {
 
     /// The directory of an absolute image with its name there, or else this directory. Only the host's administrator can put a
     /// link on the way to the first.
-    pub(crate) fn around<'a>(&self, image: &'a str) -> Result<(Self, &'a str), VolumeError> {
+    pub(crate) fn containing_dir<'a>(&self, image: &'a str) -> Result<(Self, &'a str), VolumeError> {
         let (path, name) = match image.rsplit_once('/') {
             Some(parts) if Backing::decode(image).is_in_place() => parts,
             _ => (self.path.as_str(), image),
@@ -91,9 +91,9 @@ impl VmDir {
     }
 
     /// Opens the image's parent directory, if it exists, and returns it with the file name.
-    fn place<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
+    fn parent<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
         if Backing::decode(image).is_in_place() {
-            return self.around(image).map(|(parent, name)| (Some(parent.dir), name));
+            return self.containing_dir(image).map(|(parent, name)| (Some(parent.dir), name));
         }
         let (dirs, name) = image.rsplit_once('/').unwrap_or(("", image));
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
@@ -101,11 +101,7 @@ impl VmDir {
             return Err(VolumeError::NotPlain { image: image.to_owned() });
         }
         let refused = self.refused("open", image);
-        let mut at = self.dir.try_clone().map_err(|cause| VolumeError::Disk {
-            action: "open",
-            path: self.path.clone(),
-            cause,
-        })?;
+        let mut at = self.dir.try_clone().map_err(disk_error("open", self.path.as_ref()))?;
         for part in dirs.split('/').filter(|part| !part.is_empty()) {
             at = match openat(&at, part, DIR, Mode::empty()) {
                 Ok(dir) => dir,
@@ -116,13 +112,13 @@ impl VmDir {
         Ok((Some(at), name))
     }
 
-    /// Opens a disk image's parent directory like `place`, but creates missing directories.
-    fn make_place<'a>(
+    /// Opens a disk image's parent directory like `parent`, but creates missing directories.
+    fn make_parent<'a>(
         &self,
         image: &'a str,
         owner: Option<Owner>,
     ) -> Result<(OwnedFd, &'a str), VolumeError> {
-        if let (Some(dir), name) = self.place(image)? {
+        if let (Some(dir), name) = self.parent(image)? {
             return Ok((dir, name));
         }
         let refused = self.refused("create", image);
@@ -131,7 +127,7 @@ impl VmDir {
         for part in dirs.split('/') {
             end += part.len() + usize::from(end > 0);
             let inner = image.get(..end).unwrap_or_default();
-            let (Some(above), name) = self.place(inner)? else { continue };
+            let (Some(above), name) = self.parent(inner)? else { continue };
             match mkdirat(&above, name, PRIVATE_DIR) {
                 Ok(()) => {
                     let dir = openat(&above, name, DIR, Mode::empty()).map_err(&refused)?;
@@ -142,20 +138,20 @@ impl VmDir {
                 Err(error) => return Err(refused(error)),
             }
         }
-        match self.place(image)? {
+        match self.parent(image)? {
             (Some(dir), name) => Ok((dir, name)),
             (None, _) => Err(refused(Errno::NOENT)),
         }
     }
 
     /// Whether the volume's disk image exists as a regular file.
-    pub(crate) fn is_there(&self, image: &str) -> Result<bool, VolumeError> {
+    pub(crate) fn exists(&self, image: &str) -> Result<bool, VolumeError> {
         Ok(self.size_of(image)?.is_some())
     }
 
     /// Returns the image's size in bytes, or `None` if it does not exist.
     pub(crate) fn size_of(&self, image: &str) -> Result<Option<u64>, VolumeError> {
-        let (Some(dir), name) = self.place(image)? else { return Ok(None) };
+        let (Some(dir), name) = self.parent(image)? else { return Ok(None) };
         match statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(found) if FileType::from_raw_mode(found.st_mode) == FileType::RegularFile => {
                 Ok(Some(u64::try_from(found.st_size).unwrap_or_default()))
@@ -168,7 +164,7 @@ impl VmDir {
 
     /// Opens a disk image, if it exists.
     pub(crate) fn open(&self, image: &str) -> Result<Option<File>, VolumeError> {
-        let (Some(dir), name) = self.place(image)? else { return Ok(None) };
+        let (Some(dir), name) = self.parent(image)? else { return Ok(None) };
         let file = match openat(&dir, name, IMAGE, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(None),
             file => file.map_err(self.refused("open", image))?,
@@ -182,14 +178,14 @@ impl VmDir {
 
     /// Renames a disk image to a path outside this directory. Fails if that path is taken.
     pub(crate) fn move_out(&self, image: &str, to: &Path) -> Result<(), VolumeError> {
-        let (dir, name) = self.make_place(image, None)?;
+        let (dir, name) = self.make_parent(image, None)?;
         let moved = renameat_with(&dir, name, CWD, to, RenameFlags::NOREPLACE);
         moved.and_then(|()| fsync(&dir)).map_err(self.refused("move", image))
     }
 
     /// Renames a file from outside this directory to a disk image. Fails if that exists.
     pub(crate) fn move_in(&self, from: &Path, image: &str) -> Result<(), VolumeError> {
-        let (dir, name) = self.make_place(image, None)?;
+        let (dir, name) = self.make_parent(image, None)?;
         let moved = renameat_with(CWD, from, &dir, name, RenameFlags::NOREPLACE);
         moved.and_then(|()| fsync(&dir)).map_err(self.refused("create", image))?;
         self.sync_parents(image)
@@ -218,7 +214,7 @@ impl VmDir {
     ) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let refused = self.refused("create", image);
-        let (dir, name) = self.make_place(image, owner)?;
+        let (dir, name) = self.make_parent(image, owner)?;
         let new = format!(".{}.new", wanted.name);
         unlink(&dir, &new).map_err(&refused)?;
         let file = openat(&dir, new.as_str(), IMAGE | OFlags::CREATE | OFlags::EXCL, PRIVATE_FILE);
@@ -246,7 +242,7 @@ impl VmDir {
 
     /// Removes a disk image if it exists. If it is a symlink, only the link is removed.
     pub(crate) fn remove(&self, image: &str) -> Result<(), VolumeError> {
-        let (Some(dir), name) = self.place(image)? else { return Ok(()) };
+        let (Some(dir), name) = self.parent(image)? else { return Ok(()) };
         unlink(&dir, name).and_then(|()| fsync(&dir)).map_err(self.refused("remove", image))
     }
 
@@ -255,7 +251,7 @@ impl VmDir {
         if !Backing::decode(image).is_managed_image() {
             return Ok(());
         }
-        let (Some(dir), name) = self.place(image)? else { return Ok(()) };
+        let (Some(dir), name) = self.parent(image)? else { return Ok(()) };
         let Ok(target) = readlinkat(&dir, name, Vec::new()) else { return Ok(()) };
         tracing::warn!(image, ?target, "replacing a symlink with a local volume; its target is kept");
         unlink(&dir, name).map_err(self.refused("remove", image))
@@ -267,7 +263,7 @@ impl VmDir {
         if !Backing::decode(image).is_managed_image() {
             return Ok(());
         }
-        let (Some(dir), name) = self.place(image)? else { return Ok(()) };
+        let (Some(dir), name) = self.parent(image)? else { return Ok(()) };
         match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
             Ok(()) => {
                 let kept = self.path_of(aside);
@@ -304,7 +300,7 @@ impl VmDir {
 
     /// Gives a name directly in the VM's state directory to a file from [`Self::create_unnamed`]. Fails if the name is
     /// taken.
-    pub(crate) fn give_name(&self, file: &File, name: &str) -> Result<(), VolumeError> {
+    pub(crate) fn link_unnamed(&self, file: &File, name: &str) -> Result<(), VolumeError> {
         let source = format!("/proc/self/fd/{}", file.as_raw_fd());
         let linked = linkat(CWD, source, &self.dir, name, AtFlags::SYMLINK_FOLLOW);
         linked.and_then(|()| fsync(&self.dir)).map_err(self.refused("create", name))?;
@@ -335,8 +331,8 @@ impl VmDir {
         owner: Option<Owner>,
     ) -> Result<(), VolumeError> {
         let refused = self.refused("rename", from);
-        let (Some(old_dir), old_name) = self.place(from)? else { return Err(refused(Errno::NOENT)) };
-        let (dir, name) = other.make_place(to, owner)?;
+        let (Some(old_dir), old_name) = self.parent(from)? else { return Err(refused(Errno::NOENT)) };
+        let (dir, name) = other.make_parent(to, owner)?;
         renameat_with(&old_dir, old_name, &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
         fsync(&dir).and_then(|()| fsync(&old_dir)).map_err(&refused)
     }

@@ -21,8 +21,8 @@ use blixard_model::{VolumeName, chain};
 
 use crate::image::VmDir;
 use crate::places::data_path;
-use crate::register::{Entry, Kind, Register};
-use crate::{DiskVolumes, Work};
+use crate::register::{Kind, Register};
+use crate::{DiskVolumes, VmVolumes};
 
 /// Disk space that an import or a copy leaves free for the Raft log and for running VMs.
 pub(crate) const RESERVE_MIB: u64 = 256;
@@ -58,7 +58,7 @@ fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(),
     }
     let image = entry.map(|entry| entry.image.clone());
     for name in image.into_iter().chain([import_name(&import.volume.name)]) {
-        if vm_dir.is_there(&name)? {
+        if vm_dir.exists(&name)? {
             return exists(vm_dir.path_of(&name));
         }
     }
@@ -67,10 +67,10 @@ fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(),
 
 /// Renames the file, if it exists, to the first free `<volume>.replaced-<n>`.
 pub(crate) fn keep_replaced(vm_dir: &VmDir, volume: &VolumeName, file: &str) -> Result<(), VolumeError> {
-    if !vm_dir.is_there(file)? {
+    if !vm_dir.exists(file)? {
         return Ok(());
     }
-    let (vm_dir, file) = vm_dir.around(file)?;
+    let (vm_dir, file) = vm_dir.containing_dir(file)?;
     let (taken, mut number) = (vm_dir.names()?, 1);
     let name = |number: u32| format!("{volume}.replaced-{number}");
     while taken.contains(&name(number)) {
@@ -133,7 +133,7 @@ impl ImportWriter for Writer {
                 check_vacant(state_dir, &vm_dir, &import)?;
                 let name = import_name(&import.volume.name);
                 keep_replaced(&vm_dir, &import.volume.name, &name)?;
-                vm_dir.give_name(&file, &name)?;
+                vm_dir.link_unnamed(&file, &name)?;
                 Ok(vm_dir.path_of(&name))
             });
             linked.await
@@ -141,7 +141,7 @@ impl ImportWriter for Writer {
     }
 }
 
-impl Work {
+impl VmVolumes {
     /// Splits a VM's volumes into those that have a pending imported disk, and the others.
     ///
     /// An import before the first deployment cannot be checked against a spec. If its name turns out to be wrong, the
@@ -185,10 +185,8 @@ impl Work {
             }
             return Err(error);
         }
-        images
-            .iter()
-            .filter(|volume| volume.backing().is_directory())
-            .try_for_each(|volume| self.vm_dir.remove(&import_name(&volume.name)))
+        let mut shares = images.iter().filter(|volume| volume.backing().is_directory());
+        shares.try_for_each(|volume| self.vm_dir.remove(&import_name(&volume.name)))
     }
 
     /// Makes one imported disk the image of its volume. The rename is the last step, so that the next start repeats an
@@ -201,17 +199,13 @@ impl Work {
         if self.vm_dir.open(&waiting)?.is_some_and(|file| file.read_exact_at(&mut magic, 257).is_ok())
             && magic == *b"ustar"
         {
-            return Err(crate::places::refused(
-                &self.vm_dir.path_of(&waiting),
-                "a directory was imported, but the volume is a disk; remove this file",
-            ));
+            let reason = "a directory was imported, but the volume is a disk; remove this file";
+            return Err(crate::places::refused(&self.vm_dir.path_of(&waiting), reason));
         }
         self.vm_dir.adopt(&VolumeImage { image: waiting.clone(), ..wanted.clone() }, self.owner)?;
         self.vm_dir.remove_link(&wanted.image)?;
         keep_replaced(&self.vm_dir, &wanted.name, &wanted.image)?;
-        if let Some(entry) = Entry::of(wanted) {
-            self.register.add(&wanted.name, entry)?;
-        }
+        self.register_image(wanted)?;
         self.vm_dir.rename(&waiting, &wanted.image, self.owner)?;
         tracing::info!(image = self.vm_dir.path_of(&wanted.image), "adopted an imported disk");
         Ok(())

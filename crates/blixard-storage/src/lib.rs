@@ -43,7 +43,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_model::codec::HasBacking;
 use blixard_model::definition::{Account, DIRECTORY_SIZE_MIB, OwnNumber};
-use blixard_model::{Backing, Epoch, VmId, VolumeId, VolumeName, chain};
+use blixard_model::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
 use format::Formatter;
@@ -71,6 +71,7 @@ pub struct DiskVolumes {
     locks: VmLocks,
     /// Held while a VM's [deferred](copies::deferred) copies are made, which does not keep it from starting.
     settling: VmLocks,
+    /// The VMs whose hypervisor runs, or is about to.
     started: Arc<parking_lot::Mutex<BTreeSet<VmId>>>,
     script: places::Script,
     listed: Arc<ListedPaths>,
@@ -122,11 +123,8 @@ impl DiskVolumes {
     fn inventory(&self) -> Vec<FoundVolume> {
         let found = |(volume, image): (VolumeId, Image)| {
             let register = Register::read(&self.state_dir, &volume.vm).ok();
-            FoundVolume {
-                identity: register.and_then(|register| register.identity(&volume.name)),
-                volume,
-                image,
-            }
+            let identity = register.and_then(|register| register.identity(&volume.name));
+            FoundVolume { volume, image, identity }
         };
         self.local_volumes().into_iter().filter(|(_, image)| image.size_mib > 0).map(found).collect()
     }
@@ -134,40 +132,39 @@ impl DiskVolumes {
     async fn record_identities(&self, vm: &VmId, identities: Identities) -> Result<(), VolumeError> {
         for (name, identity) in identities {
             let id = vm.clone();
-            self.with_vm_lock(vm, move |state_dir| {
-                Register::read(state_dir, &id)?.set_identity(&name, identity)
-            })
-            .await?;
+            let record =
+                move |state_dir: &Path| Register::read(state_dir, &id)?.set_identity(&name, identity);
+            self.with_vm_lock(vm, record).await?;
         }
         Ok(())
     }
 
     /// The local volumes in the register. Entries that cannot be read are left out, and a missing image has the size 0.
     pub fn local_volumes(&self) -> Vec<(VolumeId, Image)> {
+        let mut volumes = Vec::new();
+        for vm in self.registered_vms() {
+            let entries = Register::read(&self.state_dir, &vm).map_or_default(|register| register.all());
+            for (name, entry) in entries.into_iter().filter(|(_, entry)| entry.kind == Kind::Local) {
+                let volume = VolumeId { vm: vm.clone(), name };
+                let path = places::data_path(&self.state_dir, &volume, &entry);
+                let size_mib = if entry.backing().is_directory() {
+                    if entry.backing().is_in_place() || path.exists() { DIRECTORY_SIZE_MIB } else { 0 }
+                } else {
+                    path.symlink_metadata().map_or(0, |file| file.len().div_ceil(1 << 20))
+                };
+                volumes.push((volume, Image { image: entry.image, size_mib, instance: entry.instance }));
+            }
+        }
+        volumes
+    }
+
+    fn registered_vms(&self) -> impl Iterator<Item = VmId> {
         let below = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let tenants = below(self.state_dir.join("volumes"));
-        let vms = tenants.flat_map(|tenant| {
+        below(self.state_dir.join("volumes")).flat_map(move |tenant| {
             below(tenant.path()).filter_map(move |vm| {
                 format!("{}/{}", tenant.file_name().display(), vm.file_name().display()).parse().ok()
             })
-        });
-        let volumes = |vm: VmId| {
-            let entries = Register::read(&self.state_dir, &vm).map_or_default(|register| register.all());
-            let local = entries.into_iter().filter(|(_, entry)| entry.kind == Kind::Local);
-            local.map(move |(name, Entry { image, instance, .. })| {
-                let file =
-                    std::fs::symlink_metadata(self.state_dir.join("vms").join(vm.to_string()).join(&image));
-                let size_mib = if Backing::decode(&image).is_directory() {
-                    let exists = Backing::decode(&image).is_in_place()
-                        || self.share_path(&vm, &name, &image, instance).exists();
-                    if exists { DIRECTORY_SIZE_MIB } else { 0 }
-                } else {
-                    file.map_or(0, |file| file.len().div_ceil(1 << 20))
-                };
-                (VolumeId { vm: vm.clone(), name }, Image { image, size_mib, instance })
-            })
-        };
-        vms.flat_map(volumes).collect()
+        })
     }
 
     /// Runs `work` on a blocking thread while holding the VM's lock.
@@ -204,38 +201,22 @@ impl Volumes for DiskVolumes {
             return self.end(vm).await.map(|()| Vec::new());
         }
         let formatter = self.formatter.clone();
-        let owner = account.map(|account| ids(&account)).transpose()?;
-        self.started().insert(vm.clone());
+        let owner = account.map(|account| owner_of(&account)).transpose()?;
+        self.started.lock().insert(vm.clone());
         self.settle_for_start(&vm, &images).await?;
-        let _alone = if images.iter().any(|volume| volume.backing().is_in_place()) {
-            Some(self.claiming.lock().await)
-        } else {
-            None
-        };
+        let in_place = images.iter().filter(|volume| volume.backing().is_in_place());
+        let placed: Vec<VolumeName> = in_place.map(|volume| volume.name.clone()).collect();
+        let _claiming = if placed.is_empty() { None } else { Some(self.claiming.lock().await) };
         for wanted in images.iter().filter(|volume| !volume.backing().is_managed_image()) {
             self.stage(&vm, owner, wanted).await?;
         }
-        let placed: Vec<VolumeName> = images
-            .iter()
-            .filter(|volume| volume.backing().is_in_place())
-            .map(|volume| volume.name.clone())
-            .collect();
         let id = vm.clone();
         let prepared = self.with_vm_lock(&id, move |state_dir| {
-            let vm_dir = VmDir::make(state_dir, &vm)?;
-            let mut work = Work {
-                vm_dir,
-                register: Register::read(state_dir, &vm)?,
-                owner,
-                formatter,
-                shares: places::vm_shares_dir(state_dir, &vm),
-                vm,
-            };
+            let mut work = VmVolumes { owner, formatter, ..VmVolumes::open(state_dir, vm)? };
             work.clear_conflicts(&images)?;
             let (imported, others) = work.split_imported(images)?;
             for volume in others.iter().filter(|volume| volume.has_data()) {
-                let volume = VolumeId { vm: work.vm.clone(), name: volume.name.clone() };
-                places::check_origin(state_dir, &work.register, volume)?;
+                places::check_origin(state_dir, &work.register, &work.vm, &volume.name)?;
             }
             let made = work.prepare(&others)?;
             work.prepare_overlays(state_dir, &others).inspect_err(|_| work.roll_back(&made))?;
@@ -259,7 +240,7 @@ impl Volumes for DiskVolumes {
     }
 
     async fn end(&self, vm: VmId) -> Result<(), VolumeError> {
-        self.started().remove(&vm);
+        self.started.lock().remove(&vm);
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             for (name, entry) in register.entries() {
@@ -285,15 +266,14 @@ impl Volumes for DiskVolumes {
 
     async fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch) -> Result<(), VolumeError> {
         self.settle_stopped(&vm, |name, entry| Ok((name, entry.instance) == (&volume, instance))).await?;
-        self.script
-            .remove(&places::vm_shares_dir(&self.state_dir, &vm).join(share_name(&volume, instance)))
-            .await?;
+        let share = places::vm_shares_dir(&self.state_dir, &vm).join(share_name(&volume, instance));
+        self.script.remove(&share).await?;
         self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             let entry =
                 register.get(&volume).filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
             let known = entry.is_some();
-            let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
+            let image = entry.map_or_else(|| life_name(&volume, instance), |entry| entry.image.clone());
             // Do not delete the file if it is another volume's image, which may happen to have the name used for a
             // set-aside image.
             if !known && register.entries().any(|(_, other)| other.image == image) {
@@ -316,12 +296,12 @@ impl Volumes for DiskVolumes {
 }
 
 /// The file name to which a volume's old disk image is moved to make room for a newer instance of the volume.
-fn aside(volume: &VolumeName, instance: Epoch) -> String {
+fn life_name(volume: &VolumeName, instance: Epoch) -> String {
     format!("{volume}.life-{instance}")
 }
 
 /// An operation on the volumes of one stopped VM.
-struct Work {
+struct VmVolumes {
     vm: VmId,
     vm_dir: VmDir,
     /// The directory of its relative shares.
@@ -331,7 +311,20 @@ struct Work {
     formatter: Formatter,
 }
 
-impl Work {
+impl VmVolumes {
+    /// The images that it creates belong to root.
+    fn open(state_dir: &Path, vm: VmId) -> Result<Self, VolumeError> {
+        let vm_dir = VmDir::make(state_dir, &vm)?;
+        let register = Register::read(state_dir, &vm)?;
+        let shares = places::vm_shares_dir(state_dir, &vm);
+        Ok(Self { vm, vm_dir, shares, register, owner: None, formatter: Formatter::default() })
+    }
+
+    /// Does nothing for a shared volume.
+    fn register_image(&mut self, wanted: &VolumeImage) -> Result<(), VolumeError> {
+        Entry::of(wanted).map_or(Ok(()), |entry| self.register.add(&wanted.name, entry))
+    }
+
     /// Clears existing disk images that this VM start must not reuse. Removes ephemeral images that are from another
     /// placement or too large, and renames images of other instances of a local volume.
     fn clear_conflicts(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
@@ -347,7 +340,7 @@ impl Work {
             match entry.kind {
                 Kind::Ephemeral => self.vm_dir.remove(&entry.image)?,
                 Kind::Local if blocks => {
-                    self.vm_dir.set_aside(&entry.image, &aside(&name, entry.instance))?;
+                    self.vm_dir.set_aside(&entry.image, &life_name(&name, entry.instance))?;
                 }
                 Kind::Local => continue,
             }
@@ -358,13 +351,12 @@ impl Work {
 
     /// Keeps the guest from writing to the images that serve as snapshots.
     fn prepare_overlays(&self, state_dir: &Path, images: &[VolumeImage]) -> Result<(), VolumeError> {
-        let is_needed = |wanted: &&VolumeImage| {
-            !copies::deferred::dependents(state_dir, &self.vm, &wanted.name).is_empty()
-        };
-        images
-            .iter()
-            .filter(is_needed)
-            .try_for_each(|wanted| overlay::prepare(&self.vm_dir, wanted, self.owner))
+        for wanted in images {
+            if !copies::deferred::dependents(state_dir, &self.vm, &wanted.name).is_empty() {
+                overlay::prepare(&self.vm_dir, wanted, self.owner)?;
+            }
+        }
+        Ok(())
     }
 
     /// A failure does not keep the VM from starting, as on a full disk.
@@ -396,13 +388,8 @@ impl Work {
     fn prepare(&mut self, images: &[VolumeImage]) -> Result<Vec<VolumeName>, VolumeError> {
         let mut made = Vec::new();
         for image in images {
-            match self.prepare_one(image) {
-                Ok(true) => made.push(image.name.clone()),
-                Ok(false) => {}
-                Err(error) => {
-                    self.roll_back(&made);
-                    return Err(error);
-                }
+            if self.prepare_one(image).inspect_err(|_| self.roll_back(&made))? {
+                made.push(image.name.clone());
             }
         }
         Ok(made)
@@ -411,8 +398,8 @@ impl Work {
     fn roll_back(&mut self, made: &[VolumeName]) {
         for name in made {
             let Some(image) = self.register.get(name).map(|entry| entry.image.clone()) else { continue };
-            let gone = self.vm_dir.discard(&image).and_then(|()| self.register.drop_entry(name));
-            if let Err(error) = gone {
+            let removed = self.vm_dir.discard(&image).and_then(|()| self.register.drop_entry(name));
+            if let Err(error) = removed {
                 tracing::error!(image, error = chain(&error), "cannot remove an unused new image");
             }
         }
@@ -436,11 +423,11 @@ impl Work {
             // images are never symlinks.
             self.vm_dir.remove_link(&wanted.image)?;
         }
-        match (self.vm_dir.is_there(&wanted.image)?, known) {
+        match (self.vm_dir.exists(&wanted.image)?, known) {
             (true, true) => self.vm_dir.adopt(wanted, self.owner).map(|()| false),
             (true, false) if wanted.backing().is_in_place() => {
                 self.vm_dir.adopt(wanted, self.owner)?;
-                Entry::of(wanted).map(|entry| self.register.add(&wanted.name, entry)).transpose()?;
+                self.register_image(wanted)?;
                 Ok(made == Creation::Reserved)
             }
             (true, false) if matches!(wanted.origin, ImageOrigin::Local { .. }) => {
@@ -448,16 +435,14 @@ impl Work {
                 Err(VolumeError::NotImported { volume, path: self.vm_dir.path_of(&wanted.image) })
             }
             (true, false) => {
-                let (volume, image) = (wanted.name.clone(), wanted.image.clone());
-                Err(VolumeError::Foreign { volume, image })
+                Err(VolumeError::Foreign { volume: wanted.name.clone(), image: wanted.image.clone() })
             }
             (false, _) if made == Creation::Created => {
-                let (volume, image) = (wanted.name.clone(), wanted.image.clone());
-                Err(VolumeError::Missing { volume, image })
+                Err(VolumeError::Missing { volume: wanted.name.clone(), image: wanted.image.clone() })
             }
             (false, _) => {
-                if let Some(entry) = Entry::of(wanted).filter(|_| !known) {
-                    self.register.add(&wanted.name, entry)?;
+                if !known {
+                    self.register_image(wanted)?;
                 }
                 let created = self.vm_dir.create(wanted, self.owner, &self.formatter);
                 if created.is_err() && !known {
@@ -470,7 +455,7 @@ impl Work {
 }
 
 /// Returns an account's UID and GID. An unreadable /etc/passwd or /etc/group is treated as empty.
-fn ids(account: &Account) -> Result<Owner, VolumeError> {
+fn owner_of(account: &Account) -> Result<Owner, VolumeError> {
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
     let (user, group) = account.numbers(&users, &groups)?;

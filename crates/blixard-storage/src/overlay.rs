@@ -14,6 +14,7 @@ use rustix::fs::FlockOperation;
 
 use crate::copies::backup::qcow2::{self, BLOCK_BYTES, BackingFile, Layer, SECTION_BYTES};
 use crate::copies::file::punch;
+use crate::disk::disk_error;
 use crate::image::{Owner, VmDir};
 
 pub(crate) fn name_of(volume: &VolumeName) -> String {
@@ -21,17 +22,15 @@ pub(crate) fn name_of(volume: &VolumeName) -> String {
 }
 
 fn failed(action: &'static str, vm_dir: &VmDir, name: &str) -> impl Fn(io::Error) -> VolumeError + use<> {
-    let path = vm_dir.path_of(name);
-    move |cause| VolumeError::Disk { action, path: path.clone(), cause }
+    disk_error(action, Path::new(&vm_dir.path_of(name)))
 }
 
 /// Fails if the volume's image is not current.
 pub(crate) fn check_merged(vm_dir: &VmDir, volume: &VolumeName) -> Result<(), VolumeError> {
     let name = name_of(volume);
-    if vm_dir.is_there(&name)? {
-        return Err(failed("use the image below", vm_dir, &name)(io::Error::other(
-            "the overlay is not merged yet",
-        )));
+    if vm_dir.exists(&name)? {
+        let cause = io::Error::other("the overlay is not merged yet");
+        return Err(failed("use the image below", vm_dir, &name)(cause));
     }
     Ok(())
 }
@@ -45,7 +44,7 @@ pub(crate) fn is_too_small(vm_dir: &VmDir, wanted: &VolumeImage) -> Result<bool,
 /// Creates the empty overlay of an image unless it exists, and gives it to the VM's account.
 pub(crate) fn prepare(vm_dir: &VmDir, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
     let name = name_of(&wanted.name);
-    if !vm_dir.is_there(&name)? {
+    if !vm_dir.exists(&name)? {
         let size = vm_dir.size_of(&wanted.image)?.unwrap_or_default().next_multiple_of(512);
         // QEMU would take a name with a colon for a protocol.
         let path = Path::new(".").join(&wanted.image);
@@ -54,7 +53,7 @@ pub(crate) fn prepare(vm_dir: &VmDir, wanted: &VolumeImage, owner: Option<Owner>
         qcow2::complete(&file, BLOCK_BYTES, size, Some(below), std::iter::empty())
             .and_then(|()| file.sync_all())
             .map_err(failed("create", vm_dir, &name))?;
-        vm_dir.give_name(&file, &name)?;
+        vm_dir.link_unnamed(&file, &name)?;
     }
     vm_dir.adopt(&VolumeImage { image: name, size_mib: 0, ..wanted.clone() }, owner)
 }

@@ -25,20 +25,21 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use blixard_core::data::state::Image;
 use blixard_core::host::shares::{SHARES_DIR, share_name, shares_dir};
 use blixard_core::model::Creation;
 use blixard_core::ports::copies::CopyError;
 use blixard_core::ports::volumes::{ImageOrigin, Loss, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
-use blixard_model::{Backing, Epoch, Sha256Hash, VmId, VolumeId, VolumeName};
+use blixard_model::{Backing, Sha256Hash, VmId, VolumeId, VolumeName};
 use data_encoding::HEXLOWER;
 
 use self::owners::OtherOwners;
-use crate::disk::{failed, make_dir, sync};
+use crate::disk::{disk_error, make_dir, sync};
 use crate::image::{Owner, VmDir};
 use crate::import::import_name;
 use crate::register::{Entry, Register};
-use crate::{DiskVolumes, Work};
+use crate::{DiskVolumes, VmVolumes};
 
 pub(crate) use self::attributes::{AttributeReader, Attributes};
 pub(crate) use self::capacity::{Amount, Room, clone_file, has_reflinks, is_on_zfs};
@@ -66,7 +67,7 @@ pub(crate) fn refused(path: &str, reason: impl Into<String>) -> VolumeError {
     VolumeError::Place { path: Backing::decode(path).path().to_owned(), reason: reason.into() }
 }
 
-fn of_volume(error: CopyError) -> VolumeError {
+fn to_volume_error(error: CopyError) -> VolumeError {
     match error {
         CopyError::Volume(error) => error,
         other => refused("a share", other.to_string()),
@@ -87,7 +88,7 @@ pub(crate) fn vm_shares_dir(state_dir: &Path, vm: &VmId) -> PathBuf {
 
 pub(crate) fn create_vm_shares_dir(state_dir: &Path, vm: &VmId) -> Result<PathBuf, VolumeError> {
     let vm_shares = vm_shares_dir(state_dir, vm);
-    make_dir(&state_dir.join(SHARES), &vm_shares).map(|()| vm_shares).map_err(of_volume)
+    make_dir(&state_dir.join(SHARES), &vm_shares).map(|()| vm_shares).map_err(to_volume_error)
 }
 
 /// The image or the directory of a registered volume.
@@ -105,9 +106,11 @@ pub(crate) fn data_path(state_dir: &Path, volume: &VolumeId, entry: &Entry) -> P
 pub(crate) fn check_origin(
     state_dir: &Path,
     register: &Register,
-    volume: VolumeId,
+    vm: &VmId,
+    name: &VolumeName,
 ) -> Result<(), VolumeError> {
-    let Some(entry) = register.get(&volume.name) else { return Ok(()) };
+    let Some(entry) = register.get(name) else { return Ok(()) };
+    let volume = VolumeId { vm: vm.clone(), name: name.clone() };
     let path = data_path(state_dir, &volume, entry);
     if !entry.backing().is_in_place() && register.is_replaced(&volume.name, &path) {
         if let Err(error) = register.record_replacement(&volume.name) {
@@ -162,10 +165,9 @@ impl DiskVolumes {
         let import = vm_dir.open(&file)?;
         if wanted.backing().is_in_place() {
             if import.is_some() {
-                return Err(refused(
-                    &wanted.image,
-                    format!("it is used in place, and takes no import; remove {}", vm_dir.path_of(&file)),
-                ));
+                let reason =
+                    format!("it is used in place, and takes no import; remove {}", vm_dir.path_of(&file));
+                return Err(refused(&wanted.image, reason));
             }
             let purpose = if made == Creation::Created { Purpose::Use } else { Purpose::Create };
             self.claim(vm, &wanted.name, &wanted.image, purpose).await?;
@@ -181,13 +183,13 @@ impl DiskVolumes {
         if let Some(archive) = import {
             let extracted = async { Ok(self.script.extract(archive, &dir).await?) };
             if let Err(error) = crate::copies::file::within_space(&vm_shares, extracted).await {
-                return self.script.remove(&dir).await.and(Err(of_volume(error)));
+                return self.script.remove(&dir).await.and(Err(to_volume_error(error)));
             }
         }
         let present = dir.metadata().ok().map(|found| (found.uid(), found.gid()));
         match owner {
             Some(owner) if wanted.is_9p && present != Some((owner.user, owner.group)) => {
-                self.script.give(&dir, owner, others).await
+                self.script.chown(&dir, owner, others).await
             }
             _ => Ok(()),
         }
@@ -198,9 +200,8 @@ impl DiskVolumes {
         let Some((owner, mut place)) = owner.zip(self.place(&wanted.image)) else { return Ok(()) };
         if wanted.is_9p && place.account != Some(owner.user) {
             // The guest can still read the files, and an earlier release has started it without this step.
-            if let Err(error) =
-                self.script.give(Path::new(wanted.backing().path()), owner, OtherOwners::Keep).await
-            {
+            let share = Path::new(wanted.backing().path());
+            if let Err(error) = self.script.chown(share, owner, OtherOwners::Keep).await {
                 tracing::warn!(%error, "cannot give the files of other VMs' accounts to this VM");
                 return Ok(());
             }
@@ -211,17 +212,24 @@ impl DiskVolumes {
     }
 
     /// The directory of a share that holds state.
-    pub(crate) fn share_path(&self, vm: &VmId, name: &VolumeName, image: &str, instance: Epoch) -> PathBuf {
-        let backing = Backing::decode(image);
-        if backing.is_in_place() {
-            backing.path().into()
+    pub(crate) fn share_path(&self, vm: &VmId, name: &VolumeName, share: &Image) -> PathBuf {
+        if share.backing().is_in_place() {
+            share.backing().path().into()
         } else {
-            vm_shares_dir(&self.state_dir, vm).join(share_name(name, instance))
+            vm_shares_dir(&self.state_dir, vm).join(share_name(name, share.instance))
         }
+    }
+
+    /// A path on the file system that holds a volume.
+    pub(crate) fn file_system_path(&self, backing: Backing<'_>) -> PathBuf {
+        if backing.is_in_place() {
+            return backing.path().into();
+        }
+        self.state_dir.join(if backing.is_directory() { SHARES } else { "vms" })
     }
 }
 
-impl Work {
+impl VmVolumes {
     /// Registers a staged share. Returns whether it is new.
     pub(crate) fn prepare_share(
         &mut self,
@@ -237,30 +245,25 @@ impl Work {
                 self.vm_dir.symlink(&wanted.name, wanted.backing().path(), &path, self.owner)?;
             }
             if !is_import && !dir.exists() && made == Creation::Created {
-                return Err(VolumeError::Missing {
-                    volume: wanted.name.clone(),
-                    image: dir.display().to_string(),
-                });
+                let image = dir.display().to_string();
+                return Err(VolumeError::Missing { volume: wanted.name.clone(), image });
             }
             if is_import || !dir.exists() {
-                let kept = if dir.exists() { fs::rename(&dir, replaced(&dir)) } else { Ok(()) };
+                let kept = if dir.exists() { fs::rename(&dir, free_replaced_path(&dir)) } else { Ok(()) };
                 let renamed = kept.and_then(|()| fs::rename(dir.with_extension("new"), &dir));
-                renamed
-                    .map_err(failed("create", &dir))
-                    .and_then(|()| sync(&self.shares))
-                    .map_err(of_volume)?;
+                renamed.map_err(disk_error("create", &dir))?;
+                sync(&self.shares).map_err(to_volume_error)?;
             }
         }
-        Entry::of(wanted)
-            .filter(|_| is_new)
-            .map(|entry| self.register.add(&wanted.name, entry))
-            .transpose()?;
+        if is_new {
+            self.register_image(wanted)?;
+        }
         Ok(is_new && made == Creation::Reserved)
     }
 }
 
 /// The first free `<volume>.replaced-<n>` beside a relative share.
-pub(crate) fn replaced(dir: &Path) -> PathBuf {
+pub(crate) fn free_replaced_path(dir: &Path) -> PathBuf {
     let mut paths = (1..u32::MAX).map(|number| dir.with_extension(format!("replaced-{number}")));
     paths.find(|path| !path.exists()).unwrap_or_default()
 }

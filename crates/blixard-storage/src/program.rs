@@ -68,11 +68,8 @@ impl Programs {
                 }
             }
         };
-        let output = self
-            .0
-            .run(command, secrets, &mut split)
-            .await
-            .map_err(|error| program.failed(error.to_string()))?;
+        let output = self.0.run(command, secrets, &mut split).await;
+        let output = output.map_err(|error| program.failed(error.to_string()))?;
         split(b"\n");
         match output.end {
             ProgramEnd::Exited(status) => Ok((status, output.stdout)),

@@ -5,11 +5,10 @@ mod origin;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::io::{Error, ErrorKind, Write as _};
+use std::io::{Error, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use atomic_write_file::AtomicWriteFile;
 use blixard_core::data::state::DataId;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
@@ -17,7 +16,7 @@ use blixard_model::definition::FileSystem;
 use blixard_model::{Backing, Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{read_json, write_json};
+use crate::disk::{disk_error, ignore_missing, read_json, write_atomically, write_json};
 
 /// The record that Blixard created the disk image of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +71,8 @@ impl Entry {
             ImageOrigin::Ephemeral { instance } => (Kind::Ephemeral, instance),
             ImageOrigin::Shared { .. } => return None,
         };
-        let format = image.fs_type.filter(|_| kind == Kind::Ephemeral).map(|fs| (fs, image.label.clone()));
+        let format =
+            if kind == Kind::Ephemeral { image.fs_type.map(|fs| (fs, image.label.clone())) } else { None };
         Some(Self { image: image.image.clone(), kind, instance, format })
     }
 }
@@ -84,11 +84,6 @@ pub(crate) struct Register {
     entries: BTreeMap<VolumeName, Entry>,
 }
 
-fn refused(action: &'static str, path: &Path) -> impl FnOnce(Error) -> VolumeError {
-    let path = path.display().to_string();
-    move |cause| VolumeError::Disk { action, path, cause }
-}
-
 impl Register {
     /// Reads the records of a VM's disk images. An unreadable entry is an error, because its image would otherwise
     /// appear not to have been created by Blixard.
@@ -98,15 +93,15 @@ impl Register {
         let files = match fs::read_dir(&dir) {
             Ok(files) => files,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self { dir, entries }),
-            Err(error) => return Err(refused("read", &dir)(error)),
+            Err(error) => return Err(disk_error("read", &dir)(error)),
         };
         for file in files {
-            let path = file.map_err(refused("read", &dir))?.path();
+            let path = file.map_err(disk_error("read", &dir))?.path();
             let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".json")?.parse().ok());
             // Skips temporary files left by a crash.
             let Some(name) = name else { continue };
-            let text = fs::read_to_string(&path).map_err(refused("read", &path))?;
-            let entry = Entry::parse(&text).map_err(refused("read", &path))?;
+            let text = fs::read_to_string(&path).map_err(disk_error("read", &path))?;
+            let entry = Entry::parse(&text).map_err(disk_error("read", &path))?;
             entries.insert(name, entry);
         }
         Ok(Self { dir, entries })
@@ -127,18 +122,11 @@ impl Register {
 
     /// Durably records that Blixard created a volume's disk image.
     pub(crate) fn add(&mut self, name: &VolumeName, entry: Entry) -> Result<(), VolumeError> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.dir)
-            .map_err(refused("create", &self.dir))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
+        created.map_err(disk_error("create", &self.dir))?;
         let path = self.file(name);
-        let text = serde_json::to_vec(&entry).map_err(Error::other).map_err(refused("write", &path))?;
-        let written = AtomicWriteFile::open(&path).and_then(|mut file| {
-            file.write_all(&text)?;
-            file.commit()
-        });
-        written.map_err(refused("write", &path))?;
+        let text = serde_json::to_vec(&entry).map_err(Error::other).map_err(disk_error("write", &path))?;
+        write_atomically(&path, &text).map_err(disk_error("write", &path))?;
         self.entries.insert(name.clone(), entry);
         self.sync()
     }
@@ -147,11 +135,8 @@ impl Register {
     pub(crate) fn set_identity(&self, name: &VolumeName, identity: DataId) -> Result<(), VolumeError> {
         let Some(entry) = self.get(name) else { return Ok(()) };
         let path = self.identity_file(name);
-        let written = AtomicWriteFile::open(&path).and_then(|mut file| {
-            write!(file, "{} {identity}", entry.instance.0)?;
-            file.commit()
-        });
-        written.map_err(refused("write", &path))
+        let text = format!("{} {identity}", entry.instance.0);
+        write_atomically(&path, text.as_bytes()).map_err(disk_error("write", &path))
     }
 
     pub(crate) fn identity(&self, name: &VolumeName) -> Option<DataId> {
@@ -168,7 +153,7 @@ impl Register {
         if self.get(name).is_none() || self.share_mib(name) == Some(size_mib) {
             return Ok(());
         }
-        write_json(&self.size_file(name), &size_mib).map_err(refused("write to", &self.dir))
+        write_json(&self.size_file(name), &size_mib).map_err(disk_error("write to", &self.dir))
     }
 
     pub(crate) fn share_mib(&self, name: &VolumeName) -> Option<u64> {
@@ -180,9 +165,9 @@ impl Register {
     }
 
     pub(crate) fn drop_entry(&mut self, name: &VolumeName) -> Result<(), VolumeError> {
-        for path in [self.identity_file(name), self.origin_file(name), self.size_file(name), self.file(name)]
-        {
-            gone(fs::remove_file(&path)).map_err(refused("remove", &path))?;
+        let paths = [self.identity_file(name), self.origin_file(name), self.size_file(name), self.file(name)];
+        for path in paths {
+            ignore_missing(fs::remove_file(&path)).map_err(disk_error("remove", &path))?;
         }
         self.sync()?;
         self.entries.remove(name);
@@ -195,7 +180,7 @@ impl Register {
 
     /// Removes all volume records of the VM.
     pub(crate) fn remove(self) -> Result<(), VolumeError> {
-        gone(fs::remove_dir_all(&self.dir)).map_err(refused("remove", &self.dir))
+        ignore_missing(fs::remove_dir_all(&self.dir)).map_err(disk_error("remove", &self.dir))
     }
 
     fn file(&self, name: &VolumeName) -> PathBuf {
@@ -205,15 +190,8 @@ impl Register {
     /// Syncs the directory and its parents, which may also be new.
     fn sync(&self) -> Result<(), VolumeError> {
         for dir in self.dir.ancestors().take(4) {
-            File::open(dir).and_then(|dir| dir.sync_all()).map_err(refused("write", dir))?;
+            File::open(dir).and_then(|dir| dir.sync_all()).map_err(disk_error("write", dir))?;
         }
         Ok(())
-    }
-}
-
-fn gone(removed: Result<(), Error>) -> Result<(), Error> {
-    match removed {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }

@@ -16,7 +16,7 @@ mod session;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use blixard_core::data::backups::ListedBackup;
@@ -179,7 +179,7 @@ impl Restic {
     }
 
     async fn create(&self, session: &ResticSession<'_>) -> Result<(), CopyError> {
-        let _alone = self.creating.lock().await;
+        let _creating = self.creating.lock().await;
         let Err(error) = session.run(&Call { creates: true, ..Call::of(&["init"]) }).await else {
             return Ok(());
         };
@@ -189,9 +189,7 @@ impl Restic {
 
     /// Creates a directory in memory that only root can enter.
     fn new_secrets_dir(&self) -> Result<PathBuf, CopyError> {
-        let dir = self
-            .secrets_dir
-            .join(self.sessions.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string());
+        let dir = self.secrets_dir.join(self.sessions.fetch_add(1, Ordering::Relaxed).to_string());
         make_dir(&self.secrets_dir, &dir).map(|()| dir)
     }
 
@@ -204,10 +202,8 @@ impl Restic {
     ) -> Result<Vec<u8>, CopyError> {
         let (session, path) = (ResticSession::open(self, repository)?, format!("/{name}"));
         let _turn = self.queries.acquire().await;
-        Ok(session
-            .run(&Call { reads_backup: true, ..Call::query(&["dump", "--no-lock", "--", id, &path]) })
-            .await?
-            .stdout)
+        let call = Call { reads_backup: true, ..Call::query(&["dump", "--no-lock", "--", id, &path]) };
+        Ok(session.run(&call).await?.stdout)
     }
 
     /// Restores a backup into a directory that everyone can write. restic keeps the data that is already there.
@@ -306,19 +302,13 @@ pub(crate) struct MountedShare<'a> {
 
 impl MountedShare<'_> {
     fn mount(&self) -> Mount {
-        Mount {
-            from: self.from.clone(),
-            to: format!("{FILES}/{}", self.name.display()).into(),
-            mode: MountMode::Read,
-        }
+        let to = format!("{FILES}/{}", self.name.display()).into();
+        Mount { from: self.from.clone(), to, mode: MountMode::Read }
     }
 
     fn exclusions(&self) -> Vec<String> {
-        let escaped = |path: &String| {
-            ["\\", "*", "?", "["]
-                .iter()
-                .fold(path.clone(), |text, sign| text.replace(sign, &format!("\\{sign}")))
-        };
+        let escape = |text: String, sign: &str| text.replace(sign, &format!("\\{sign}"));
+        let escaped = |path: &String| ["\\", "*", "?", "["].into_iter().fold(path.clone(), escape);
         self.excluded.iter().map(|path| format!("--exclude={}/{}", self.mount().to, escaped(path))).collect()
     }
 }
@@ -338,10 +328,8 @@ impl NewBackup<'_> {
         if !self.shares.is_empty() {
             return Ok(self.proof()? == format!("files:{}", summary.total_files_processed));
         }
-        let sizes: Vec<u64> = names(self.dir)?
-            .iter()
-            .map(|name| fs::metadata(self.dir.join(name)).map_or(0, |found| found.len()))
-            .collect();
+        let size = |name: &String| fs::metadata(self.dir.join(name)).map_or(0, |found| found.len());
+        let sizes: Vec<u64> = names(self.dir)?.iter().map(size).collect();
         Ok((summary.total_files_processed, summary.total_bytes_processed, summary.files_unmodified)
             == (sizes.len() as u64, sizes.iter().sum(), self.reused.len() as u64))
     }

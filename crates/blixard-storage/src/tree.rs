@@ -85,14 +85,10 @@ pub(crate) trait Tree {
                 b"" | b"." => {}
                 b".." => current = above.pop().ok_or_else(|| failure("leads out of the volume"))?,
                 _ => {
-                    let found = if self.status(&current)?.kind().is_dir() {
-                        self.children(&current)?.remove(&name)
-                    } else {
-                        None
-                    };
-                    let found = found.ok_or_else(|| {
-                        failure("does not exist; list its directory, or choose an earlier copy")
-                    })?;
+                    let is_dir = self.status(&current)?.kind().is_dir();
+                    let found = if is_dir { self.children(&current)?.remove(&name) } else { None };
+                    let missing = || failure("does not exist; list its directory, or choose an earlier copy");
+                    let found = found.ok_or_else(missing)?;
                     if !self.status(&found)?.kind().is_symlink() {
                         above.push(std::mem::replace(&mut current, found));
                         continue;
@@ -100,10 +96,8 @@ pub(crate) trait Tree {
                     let target = self.target(&found)?;
                     links += 1;
                     if target.starts_with(b"/") || links > LINKS_MAX {
-                        return Err(failure(&format!(
-                            "has a link to {}; use that path",
-                            target.escape_ascii()
-                        )));
+                        let target = target.escape_ascii();
+                        return Err(failure(&format!("has a link to {target}; use that path")));
                     }
                     rest.extend(parts(&target));
                 }
@@ -127,15 +121,8 @@ pub(crate) trait Tree {
             let link = if status.kind().is_symlink() { self.target(&node)? } else { Vec::new() };
             let [name, link] = [name, link].map(String::from_utf8_lossy_owned);
             let [mode, uid, gid] = [mode, uid, gid].map(|number| u32::try_from(number).unwrap_or_default());
-            sink(FilesPart::Entry(FileEntry {
-                name,
-                mode,
-                uid,
-                gid,
-                size_bytes: size,
-                modified_at_ms: u64::try_from(modified_s).unwrap_or_default().saturating_mul(1000),
-                link,
-            }))
+            let modified_at_ms = u64::try_from(modified_s).unwrap_or_default().saturating_mul(1000);
+            sink(FilesPart::Entry(FileEntry { name, mode, uid, gid, size_bytes: size, modified_at_ms, link }))
         })
     }
 
@@ -156,15 +143,12 @@ pub(crate) trait Tree {
                     let mut children: Vec<_> = self.children(&node)?.into_iter().collect();
                     // Inodes are stored in the order of their numbers.
                     children.sort_by(|(_, first), (_, second)| second.cmp(first));
-                    pending.extend(
-                        children
-                            .into_iter()
-                            .map(|(name, child)| (path.join(OsStr::from_bytes(&name)), child)),
-                    );
+                    for (name, child) in children {
+                        pending.push((path.join(OsStr::from_bytes(&name)), child));
+                    }
                     if !directories.insert(node) {
-                        return Err(io::Error::other(
-                            "its file system is damaged: a directory contains itself",
-                        ));
+                        let problem = "its file system is damaged: a directory contains itself";
+                        return Err(io::Error::other(problem));
                     }
                 }
                 _ => tar.append_data(&mut status.header(), &path, io::empty())?,
@@ -172,11 +156,8 @@ pub(crate) trait Tree {
         }
         files.sort_by_key(|(position, ..)| *position);
         for (_, path, status, node) in files {
-            tar.append_data(
-                &mut status.header(),
-                &path,
-                BufReader::with_capacity(MESSAGE_MAX, self.reader(&node)?),
-            )?;
+            let contents = BufReader::with_capacity(MESSAGE_MAX, self.reader(&node)?);
+            tar.append_data(&mut status.header(), &path, contents)?;
         }
         tar.into_inner()?.flush()
     }

@@ -47,9 +47,8 @@ impl Fixture for Disk {
     }
 }
 
-fn local(image: &str, made: Creation) -> VolumeImage {
-    let origin = ImageOrigin::Local { instance: Epoch(1), made };
-    VolumeImage { image: image.to_owned(), origin, ..contract::local(4, 1, made) }
+fn local(image: &str) -> VolumeImage {
+    VolumeImage { image: image.to_owned(), ..contract::local(4, 1, Creation::Reserved) }
 }
 
 struct Scene {
@@ -67,6 +66,10 @@ fn scene() -> Scene {
 }
 
 impl Scene {
+    fn path(&self, name: &str) -> PathBuf {
+        self.disk.path(&self.vm, name)
+    }
+
     async fn prepare(&self, image: VolumeImage) -> Result<(), VolumeError> {
         self.volumes.prepare(self.vm.clone(), None, vec![image]).await.map(drop)
     }
@@ -81,8 +84,8 @@ async fn disk_volumes_pass_contract() {
 #[tokio::test]
 async fn image_is_sparse_and_private() {
     let scene = scene();
-    scene.prepare(local("data.img", Creation::Reserved)).await.unwrap();
-    let image = scene.disk.path(&scene.vm, "data.img");
+    scene.prepare(local("data.img")).await.unwrap();
+    let image = scene.path("data.img");
     let found = image.metadata().unwrap();
     // ZFS also counts the file's metadata.
     assert!(found.len() == 4 << 20 && found.blocks() < 8, "{found:?}");
@@ -106,7 +109,7 @@ fn mkfs(dir: &Path, script: &str) -> PathBuf {
 }
 
 fn with_file_system() -> VolumeImage {
-    VolumeImage { fs_type: Some(FileSystem::Ext4), ..local("data.img", Creation::Reserved) }
+    VolumeImage { fs_type: Some(FileSystem::Ext4), ..local("data.img") }
 }
 
 #[tokio::test]
@@ -116,15 +119,13 @@ async fn mkfs_timeout_fails_and_can_be_retried() {
     let hangs = mkfs(scene.dir.path(), "exec sleep 1000");
     let volumes = scene.volumes.clone().formatting_by(&hangs, limit);
     let refused = volumes.prepare(scene.vm.clone(), None, vec![with_file_system()]).await.unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "cannot create a file system on volume data: mkfs.ext4 timed out after 50 ms"
-    );
-    assert!(!scene.disk.path(&scene.vm, "data.img").exists());
+    let expected = "cannot create a file system on volume data: mkfs.ext4 timed out after 50 ms";
+    assert_eq!(refused.to_string(), expected);
+    assert!(!scene.path("data.img").exists());
     let works = mkfs(scene.dir.path(), "exit 0");
     let volumes = scene.volumes.clone().formatting_by(&works, Duration::from_mins(1));
     volumes.prepare(scene.vm.clone(), None, vec![with_file_system()]).await.unwrap();
-    assert!(scene.disk.path(&scene.vm, "data.img").exists());
+    assert!(scene.path("data.img").exists());
 }
 
 #[tokio::test]
@@ -141,7 +142,7 @@ async fn slow_mkfs_does_not_block_other_vms() {
     let mut word =
         tokio::task::spawn_blocking(move || File::options().write(true).open(gate).unwrap()).await.unwrap();
     let other: VmId = "web".parse().unwrap();
-    volumes.prepare(other.clone(), None, vec![local("data.img", Creation::Reserved)]).await.unwrap();
+    volumes.prepare(other.clone(), None, vec![local("data.img")]).await.unwrap();
     assert!(first.try_join_next().is_none());
     assert!(scene.disk.path(&other, "data.img").exists());
     word.write_all(b"go\n").unwrap();
@@ -151,13 +152,13 @@ async fn slow_mkfs_does_not_block_other_vms() {
 #[tokio::test]
 async fn interrupted_creation_is_repeated() {
     let scene = scene();
-    let wanted = local("data.img", Creation::Reserved);
+    let wanted = local("data.img");
     scene.prepare(wanted.clone()).await.unwrap();
-    fs::rename(scene.disk.path(&scene.vm, "data.img"), scene.disk.path(&scene.vm, ".data.new")).unwrap();
+    fs::rename(scene.path("data.img"), scene.path(".data.new")).unwrap();
     fs::write(scene.disk.0.join("volumes/default/db/.data.new"), "{").unwrap();
     scene.prepare(wanted).await.unwrap();
-    assert_eq!(scene.disk.path(&scene.vm, "data.img").metadata().unwrap().len(), 4 << 20);
-    assert!(!scene.disk.path(&scene.vm, ".data.new").exists());
+    assert_eq!(scene.path("data.img").metadata().unwrap().len(), 4 << 20);
+    assert!(!scene.path(".data.new").exists());
 }
 
 #[tokio::test]
@@ -170,28 +171,25 @@ async fn planted_links_cannot_escape_vm_directory() {
         assert_eq!(fs::read_to_string(path).unwrap(), "secret");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
     };
-    let wanted = local("disks/data.img", Creation::Reserved);
+    let wanted = local("disks/data.img");
     scene.prepare(wanted.clone()).await.unwrap();
-    let (image, disks) = (scene.disk.path(&scene.vm, "disks/data.img"), scene.disk.path(&scene.vm, "disks"));
+    let (image, disks) = (scene.path("disks/data.img"), scene.path("disks"));
     // In turn: the image is a symlink, the image is a hard link, its directory is a symlink.
     fs::remove_file(&image).unwrap();
     symlink(outside.join("data.img"), &image).unwrap();
-    let refused = scene.prepare(wanted.clone()).await;
-    assert_matches!(refused, Err(VolumeError::NotPlain { .. }));
+    assert_matches!(scene.prepare(wanted.clone()).await, Err(VolumeError::NotPlain { .. }));
     fs::remove_file(&image).unwrap();
     fs::hard_link(outside.join("data.img"), &image).unwrap();
-    let refused = scene.prepare(wanted.clone()).await;
-    assert_matches!(refused, Err(VolumeError::NotPlain { .. }));
+    assert_matches!(scene.prepare(wanted.clone()).await, Err(VolumeError::NotPlain { .. }));
     fs::remove_file(&image).unwrap();
     fs::remove_dir(&disks).unwrap();
     symlink(&outside, &disks).unwrap();
-    let refused = scene.prepare(wanted.clone()).await;
-    assert_matches!(refused, Err(VolumeError::NotPlain { .. }));
+    assert_matches!(scene.prepare(wanted.clone()).await, Err(VolumeError::NotPlain { .. }));
     let refused = scene.volumes.delete(scene.vm.clone(), wanted.name.clone(), Epoch(1)).await;
     assert_matches!(refused, Err(VolumeError::NotPlain { .. }));
     untouched(&outside.join("data.img"));
     for image in ["../data.img", "/etc/data.img", "a/../../x", "", "a//b"] {
-        let refused = scene.prepare(local(image, Creation::Reserved)).await;
+        let refused = scene.prepare(local(image)).await;
         assert_matches!(
             refused,
             Err(VolumeError::NotPlain { .. } | VolumeError::Foreign { .. } | VolumeError::Place { .. }),
@@ -205,12 +203,12 @@ async fn planted_links_cannot_escape_vm_directory() {
 async fn image_is_owned_by_vm_account() {
     let scene = scene();
     let account = |user: &str| Some(Account { user: user.to_owned(), group: "daemon".to_owned() });
-    let wanted = || vec![local("disks/data.img", Creation::Reserved)];
+    let wanted = || vec![local("disks/data.img")];
     let missing = scene.volumes.prepare(scene.vm.clone(), account("no-such-user"), wanted()).await;
     assert_matches!(missing, Err(VolumeError::NoAccount(_)));
     scene.volumes.prepare(scene.vm.clone(), account("daemon"), wanted()).await.unwrap();
     for path in ["disks", "disks/data.img"] {
-        let found = scene.disk.path(&scene.vm, path).metadata().unwrap();
+        let found = scene.path(path).metadata().unwrap();
         assert_eq!((found.uid(), found.gid()), (1, 1), "{path}");
     }
 }
@@ -220,16 +218,12 @@ async fn shared_volume_is_linked_and_never_created() {
     let scene = scene();
     let media = scene.dir.path().join("media.img");
     let path = media.to_str().unwrap().to_owned();
-    let wanted = VolumeImage {
-        origin: ImageOrigin::Shared { path: path.clone() },
-        ..local("data.img", Creation::Reserved)
-    };
-    let refused = scene.prepare(wanted.clone()).await;
-    assert_matches!(refused, Err(VolumeError::NotThere { .. }));
+    let wanted = VolumeImage { origin: ImageOrigin::Shared { path: path.clone() }, ..local("data.img") };
+    assert_matches!(scene.prepare(wanted.clone()).await, Err(VolumeError::NotThere { .. }));
     fs::write(&media, "films").unwrap();
     for _ in 0..2 {
         scene.prepare(wanted.clone()).await.unwrap();
-        let link = scene.disk.path(&scene.vm, "data.img");
+        let link = scene.path("data.img");
         assert_eq!(fs::read_to_string(&link).unwrap(), "films");
         fs::remove_file(&link).unwrap();
         symlink("/etc/passwd", &link).unwrap();
@@ -249,8 +243,7 @@ async fn shared_file_is_chowned_to_per_vm_account() {
     fs::write(&media, "films").unwrap();
     fs::set_permissions(&media, fs::Permissions::from_mode(0o600)).unwrap();
     let origin = ImageOrigin::Shared { path: media.to_str().unwrap().to_owned() };
-    let wanted =
-        || vec![VolumeImage { origin: origin.clone(), ..local("disks/data.img", Creation::Reserved) }];
+    let wanted = || vec![VolumeImage { origin: origin.clone(), ..local("disks/data.img") }];
     let number = OwnNumber::after(6);
     let owner = |path: &Path| path.metadata().unwrap().uid();
     let named = Account { user: "daemon".to_owned(), group: "daemon".to_owned() };
@@ -264,12 +257,7 @@ async fn shared_file_is_chowned_to_per_vm_account() {
 }
 
 fn formatted(fs_type: FileSystem) -> VolumeImage {
-    VolumeImage {
-        fs_type: Some(fs_type),
-        label: Some("data".to_owned()),
-        size_mib: 8,
-        ..local("data.img", Creation::Reserved)
-    }
+    VolumeImage { fs_type: Some(fs_type), label: Some("data".to_owned()), size_mib: 8, ..local("data.img") }
 }
 
 #[tokio::test]
@@ -280,7 +268,7 @@ async fn image_is_removed_if_formatting_fails() {
     assert_matches!(refused, Err(VolumeError::Format { .. }));
     let files = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
     let register = scene.disk.0.join("volumes/default/db");
-    assert_eq!((files(&scene.disk.path(&scene.vm, "")), files(&register)), (0, 0));
+    assert_eq!((files(&scene.path("")), files(&register)), (0, 0));
 }
 
 #[tokio::test]
@@ -288,7 +276,7 @@ async fn image_is_removed_if_formatting_fails() {
 async fn new_image_is_formatted_with_its_label() {
     let scene = scene();
     scene.prepare(formatted(FileSystem::Ext4)).await.unwrap();
-    let bytes = fs::read(scene.disk.path(&scene.vm, "data.img")).unwrap();
+    let bytes = fs::read(scene.path("data.img")).unwrap();
     assert_eq!(bytes.len(), 8 << 20);
     // ext4(5): the magic number of the superblock, and its label.
     assert_eq!(bytes[1024 + 0x38..1024 + 0x3a], [0x53, 0xef]);
@@ -300,7 +288,7 @@ async fn new_image_is_formatted_with_its_label() {
             fs_type: Some(FileSystem::Ext4),
             ..contract::ephemeral(8, 1)
         };
-        let image = scene.disk.path(&scene.vm, &scratch.image);
+        let image = scene.path(&scratch.image);
         scene.prepare(scratch).await.unwrap();
         assert_eq!(&fs::read(&image).unwrap()[1024 + 0x78..1024 + 0x7b], label.as_bytes());
     }
@@ -312,10 +300,10 @@ async fn local_volume_replaces_shared_symlink() {
     let elsewhere = scene.dir.path().join("shared.img");
     fs::write(&elsewhere, "shared data").unwrap();
     let path = elsewhere.to_str().unwrap().to_owned();
-    let local = local("data.img", Creation::Reserved);
+    let local = local("data.img");
     let shared = VolumeImage { origin: ImageOrigin::Shared { path }, ..local.clone() };
     scene.prepare(shared).await.unwrap();
     scene.prepare(local).await.unwrap();
-    assert!(fs::symlink_metadata(scene.disk.path(&scene.vm, "data.img")).unwrap().is_file());
+    assert!(fs::symlink_metadata(scene.path("data.img")).unwrap().is_file());
     assert_eq!(fs::read(elsewhere).unwrap(), b"shared data");
 }

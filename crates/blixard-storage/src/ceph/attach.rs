@@ -104,13 +104,13 @@ impl Ceph {
             argv.extend([format!("--blockdev={device}"), format!("--export={export}")]);
         }
         let unit = RunUnitName::of(&order.vm).rbd_unit();
+        let input = Some(Input(Arc::new(listener)));
         let service = Service {
             unit: unit.clone(),
             slice: tenant_slice(order.vm.tenant()),
             bound_to: order.is_leased.then_some(LEASE_UNIT),
             before: DRAIN_UNIT,
-            program: self
-                .command(argv, Access { input: Some(Input(Arc::new(listener))), ..Access::default() }),
+            program: self.command(argv, Access { input, ..Access::default() }),
         };
         self.services.replace(service).await.map_err(|error| DAEMON.failed(error.to_string()))?;
         let greeted = async { UnixStream::from_std(connection)?.read_u8().await };

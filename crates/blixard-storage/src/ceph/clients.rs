@@ -29,18 +29,18 @@ impl Ceph {
         self.run(image, RADOS, &["setomapval", &list_of(image), key, "1"]).await.map(drop)
     }
 
-    /// Fails if the list has a later epoch than `own`.
+    /// Fails if the list has a later epoch than `local_epoch`.
     async fn clients(&self, image: &str, local_epoch: Option<Epoch>) -> Result<Vec<Client>, CopyError> {
         let listed = self.run(image, RADOS, &["listomapkeys", &list_of(image)]).await?;
         let client =
             |key: &str| Some(Client { key: key.to_owned(), epoch: key.split(' ').next()?.parse().ok()? });
         let clients: Vec<Client> = String::from_utf8_lossy(&listed).lines().filter_map(client).collect();
-        match clients.iter().find(|client| local_epoch.is_some_and(|epoch| client.epoch > epoch.0)) {
-            Some(later) => {
-                Err(unusable(image, format!("the VM has used it in the later epoch {}", later.epoch)))
-            }
-            None => Ok(clients),
+        if let Some(later) =
+            clients.iter().find(|client| local_epoch.is_some_and(|epoch| client.epoch > epoch.0))
+        {
+            return Err(unusable(image, format!("the VM has used it in the later epoch {}", later.epoch)));
         }
+        Ok(clients)
     }
 
     /// Blocklists every client on the list. Returns the keys that are no longer needed.

@@ -8,8 +8,9 @@ use std::os::unix::net::UnixListener;
 use async_trait::async_trait;
 use blixard_core::model::Creation;
 use blixard_core::ports::sandbox::{SandboxError, Service};
-use blixard_core::ports::volumes::{ImageOrigin, VolumeImage};
 use blixard_fakes::sandbox::ChildProcesses;
+use blixard_fakes::volumes::contract;
+use blixard_launcher::Launcher;
 use blixard_model::Epoch;
 
 use super::*;
@@ -53,28 +54,15 @@ async fn attach(keys: &str, fault: &str) -> (String, String, String, bool) {
     for (name, text) in [("keys", keys), ("calls", ""), (fault, "")] {
         fs::write(path(name), text).unwrap();
     }
-    let programs = Programs(blixard_launcher::Launcher::with_path(
-        Arc::new(ChildProcesses),
-        dir.path().display().to_string(),
-    ));
+    let programs = Programs(Launcher::with_path(Arc::new(ChildProcesses), dir.path().display().to_string()));
     let access = CephAccess { config: path("calls"), keyring: path("calls"), ..CephAccess::default() };
     let ceph = Ceph::new(access, programs, Arc::new(Daemons(dir.path().to_owned())), dir.path());
-    let volume = VolumeImage {
-        name: "data".parse().unwrap(),
-        image: "data.img".to_owned(),
-        size_mib: 1,
-        origin: ImageOrigin::Local { instance: Epoch(1), made: Creation::Created },
-        fs_type: None,
-        label: None,
-        is_9p: false,
-        may_have_overlay: false,
-    };
     let order = RbdOrder {
         vm: "shop/db".parse().unwrap(),
         epoch: Epoch(5),
         is_leased: true,
         directory: path("run/shop/db").display().to_string(),
-        volumes: vec![("image".to_owned(), volume)],
+        volumes: vec![("image".to_owned(), contract::local(1, 1, Creation::Created))],
     };
     let error = ceph.attach(order).await.err().map_or_default(|error| error.to_string());
     let read = |name| fs::read_to_string(path(name)).unwrap();

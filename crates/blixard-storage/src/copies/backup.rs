@@ -23,10 +23,10 @@ use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use blixard_core::data::state::Image;
+use blixard_core::data::state::{Image, Uploaded};
 use blixard_core::fencing::assignment::data::Upload;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{CopyError, Job};
@@ -38,8 +38,8 @@ use serde::{Deserialize, Serialize};
 
 use super::shares::files_in;
 use super::{DiskCopies, file, repository_of};
-use crate::disk::{blocking, failed, make_dir, names, read_json, remove, set_mode, sync, write_json};
-use crate::places::{MountTable, SHARES};
+use crate::disk::{blocking, failed, make_dir, read_json, remove, remove_except, set_mode, sync, write_json};
+use crate::places::MountTable;
 use crate::restic::{MountedShare, NewBackup};
 use changes::Attempt;
 use delta::NeedsBase;
@@ -66,6 +66,12 @@ struct Record {
     previous: u64,
     /// Set once it is uploaded.
     result: Option<PhaseResult>,
+}
+
+impl Record {
+    fn uploaded(&self) -> Option<&Uploaded> {
+        self.result.as_ref()?.uploaded.as_ref()
+    }
 }
 
 fn needs_base(error: &CopyError) -> Option<&NeedsBase> {
@@ -101,21 +107,16 @@ impl DiskCopies {
         upload: &Upload,
     ) -> Result<(), CopyError> {
         let (repository, work, now) = (repository_of(job)?, self.work_dir(job), job.order.key.started);
-        let (url, last) = (
-            repository.repository.url.clone(),
-            read_json::<Record>(&self.dir_of(&job.vm).join(CHAIN).join(RECORD)),
-        );
-        let parent =
-            last.as_ref().and_then(|last| Some(last.result.as_ref()?.uploaded.as_ref()?.id.as_str()));
+        let url = repository.repository.url.clone();
+        let last: Option<Record> = read_json(&self.dir_of(&job.vm).join(CHAIN).join(RECORD));
+        let parent = last.as_ref().and_then(|last| Some(last.uploaded()?.id.as_str()));
         let listed = self.restic.open(repository, &job.vm.to_string(), upload, parent).await?;
         let mark = last.as_ref().map(|last| last.manifest.operation.clone());
-        let (parent, last) = last
-            .filter(|last| last.url == url)
-            .and_then(|last| {
-                let id = &last.result.as_ref()?.uploaded.as_ref()?.id;
-                Some((listed.iter().find(|backup| backup.has_had_id(id))?.id.clone(), last))
-            })
-            .unzip();
+        let with_listed_id = |last: Record| {
+            let id = &last.uploaded()?.id;
+            Some((listed.iter().find(|backup| backup.has_had_id(id))?.id.clone(), last))
+        };
+        let (parent, last) = last.filter(|last| last.url == url).and_then(with_listed_id).unzip();
         let scanned =
             last.as_ref().map(|last| last.scanned).filter(|at| now.0.abs_diff(at.0) < SCAN_INTERVAL_MS);
         let (mut chains, shares) = last.map_or_default(|last| (last.manifest.volumes, last.manifest.shares));
@@ -157,8 +158,8 @@ impl DiskCopies {
             let Some((reason, (volume, _))) = needs_base(&error).zip(ended) else { return Err(error) };
             tracing::info!(vm = %job.vm, %volume, %reason, "beginning a new base for a volume");
         };
-        let (mut manifest, parent) =
-            (Manifest::new(job.order.key.to_string(), volumes), parent.filter(|_| !rereads));
+        let parent = if rereads { None } else { parent };
+        let mut manifest = Manifest::new(job.order.key.to_string(), volumes);
         manifest.shares = shares;
         let previous = listed.last().map_or(0, |newest| newest.sequence);
         let record =
@@ -172,16 +173,6 @@ impl DiskCopies {
         .await
     }
 
-    /// A path on the file system of each volume.
-    fn volume_paths(&self, job: &Job) -> Vec<PathBuf> {
-        let path = |image: &Image| match image.backing() {
-            backing if backing.is_in_place() => backing.path().into(),
-            backing if backing.is_directory() => self.volumes.state_dir.join(SHARES),
-            _ => self.volumes.state_dir.join("vms"),
-        };
-        job.order.volumes.values().map(path).collect()
-    }
-
     pub(super) async fn upload(&self, job: &Job, upload: &Upload) -> Result<PhaseResult, CopyError> {
         let (work, kept) = (self.work_dir(job), self.dir_of(&job.vm).join(CHAIN));
         let mut record: Record = read_json(&work.join(RECORD))
@@ -189,13 +180,9 @@ impl DiskCopies {
         if record.result.is_none() {
             let mut shares = Vec::new();
             for (name, share) in &record.manifest.shares {
-                let from = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
-                shares.push(MountedShare {
-                    from,
-                    name: files_in(Path::new(""), name),
-                    files: share.files,
-                    excluded: &share.devices,
-                });
+                let from = self.open_work_share(job, name).await?.path;
+                let name = files_in(Path::new(""), name);
+                shares.push(MountedShare { from, name, files: share.files, excluded: &share.devices });
             }
             let earlier = record.manifest.volumes.values().flat_map(|chain| chain.files.iter().rev().skip(1));
             let backup = NewBackup {
@@ -212,10 +199,13 @@ impl DiskCopies {
                 remove(&kept.join(RECORD))?;
             }
             let mut result = result?;
-            if let Some(uploaded) = result.uploaded.as_mut().filter(|_| upload.history.reports_medium) {
+            if upload.history.reports_medium
+                && let Some(uploaded) = &mut result.uploaded
+            {
                 let mounts = MountTable::read().unwrap_or_default();
-                uploaded.medium =
-                    medium::of(&repository_of(job)?.repository, &self.volume_paths(job), &mounts);
+                let path = |volume: &Image| self.volumes.file_system_path(volume.backing());
+                let paths: Vec<_> = job.order.volumes.values().map(path).collect();
+                uploaded.medium = medium::of(&repository_of(job)?.repository, &paths, &mounts);
             }
             record.result = Some(result);
         }
@@ -240,9 +230,5 @@ fn keep(record: &Record, work: &Path, kept: &Path) -> Result<(), CopyError> {
         used.extend(delta::hash_files(kept, volume));
     }
     write_json(&kept.join(RECORD), record).map_err(failed("write to", kept))?;
-    names(kept)?
-        .iter()
-        .map(|name| kept.join(name))
-        .filter(|path| !used.contains(path))
-        .try_for_each(|path| remove(&path))
+    remove_except(kept, |path| used.contains(path))
 }

@@ -16,7 +16,7 @@ use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget};
 use blixard_core::ports::volumes::VolumeError;
 use blixard_model::codec::HasBacking;
-use blixard_model::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ pub(super) fn open_image(
 }
 
 /// The image, which may have an overlay. `None` if it is missing, or has been replaced.
-pub(super) fn open_own(
+pub(super) fn open_unless_lost(
     state_dir: &Path,
     vm: &VmId,
     name: &VolumeName,
@@ -72,7 +72,7 @@ fn open_registered(state_dir: &Path, vm: &VmId, name: &VolumeName, image: &Image
     if !is_own {
         return Err(missing());
     }
-    check_origin(state_dir, &register, VolumeId { vm: vm.clone(), name: name.clone() })?;
+    check_origin(state_dir, &register, vm, name)?;
     vm_dir.open(&image.image)?.ok_or_else(missing)
 }
 
@@ -159,20 +159,17 @@ impl DiskCopies {
         }
         let mirrored = async {
             let sockets = try_join_all(connections).await?;
-            let targets = disks.iter().zip(sockets).map(|((image, _), socket)| MirrorTarget {
-                image: image.clone(),
-                socket,
-                scope,
-            });
+            let target =
+                |((image, _), socket): (&Disk, _)| MirrorTarget { image: image.clone(), socket, scope };
+            let targets: Vec<_> = disks.iter().zip(sockets).map(target).collect();
             let guest = self.guest(&job.vm);
-            self.mirrors.start(guest.clone(), targets.collect()).await?;
+            self.mirrors.start(guest.clone(), targets).await?;
             let mut progress = Arc::clone(&job.progress);
             if scope == MirrorScope::NewWrites {
                 let pairs: Vec<_> = disks.iter().map(|(_, pair)| Arc::clone(pair)).collect();
-                file::in_steps(&pairs, &progress, |pair, offset| {
-                    pair.clone_from(offset).map_err(failed(CANNOT_CLONE, &pair.path))
-                })
-                .await?;
+                let step =
+                    |pair: &Pair, offset| pair.clone_from(offset).map_err(failed(CANNOT_CLONE, &pair.path));
+                file::in_steps(&pairs, &progress, step).await?;
                 progress = Arc::new(|_, _| ());
             }
             self.catch_up(job, disks.len(), MirrorSpeed::Half, &progress).await?;
@@ -211,9 +208,8 @@ pub(super) async fn await_ready<'a>(
         if progress.done_bytes != done_bytes {
             (done_bytes, moved) = (progress.done_bytes, Instant::now());
         } else if moved.elapsed() > STALL_TIMEOUT {
-            return Err(CopyError::Mirror {
-                reason: format!("it has made no progress for {} s", STALL_TIMEOUT.as_secs()),
-            });
+            let reason = format!("it has made no progress for {} s", STALL_TIMEOUT.as_secs());
+            return Err(CopyError::Mirror { reason });
         }
         tokio::time::sleep(delay).await;
         delay = (delay * 2).min(POLL_INTERVAL_MAX);

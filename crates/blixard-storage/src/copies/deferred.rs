@@ -13,7 +13,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,10 +25,13 @@ use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
 use super::backup::qcow2;
-use super::capture::{await_ready, open_own};
+use super::capture::{await_ready, open_unless_lost};
 use super::file::{self, Pair};
+use super::install::{copy, is_other_file_system, take_from_vm};
 use super::{DiskCopies, copies_dir, image_in, unreported};
-use crate::disk::{blocking, failed, make_dir, names, read_json, remove, set_mode, sync, write_json};
+use crate::disk::{
+    blocking, disk_error, failed, make_dir, names, read_json, remove, set_mode, sync, write_json,
+};
 use crate::image::VmDir;
 use crate::import::keep_replaced;
 use crate::register::{Entry, Kind, Register};
@@ -100,15 +102,12 @@ pub(super) fn revert(
 fn keep_writes(vm_dir: &VmDir, name: &VolumeName, kept: &Path) -> Result<(), CopyError> {
     let Some(writes) = vm_dir.open(&overlay::name_of(name))? else { return Ok(()) };
     let path = writes_in(kept, name);
-    // The VM's account may be given to another VM.
-    let owner = fs::metadata(kept).map_err(failed("inspect", kept))?;
-    std::os::unix::fs::fchown(&writes, Some(owner.uid()), Some(owner.gid()))
-        .map_err(failed("change the owner of", &path))?;
+    take_from_vm(&writes, kept, &path)?;
     match vm_dir.move_out(&overlay::name_of(name), &path) {
-        Err(error) if super::install::is_other_file_system(&error) => {
+        Err(error) if is_other_file_system(&error) => {
             remove(&path)?;
             let size = writes.metadata().map_err(failed("inspect", &path))?.len();
-            super::install::copy(writes, &file::create(&path, size)?, &path)?;
+            copy(writes, &file::create(&path, size)?, &path)?;
             sync(kept)?;
             Ok(vm_dir.remove(&overlay::name_of(name))?)
         }
@@ -147,7 +146,9 @@ async fn copy_now(
     let Note { volume, .. } = read_json(&note).ok_or_else(unreadable)?;
     release_space(dir)?;
     // A snapshot is lost with its volume's image, which must not prevent a restore from a backup.
-    if let Some(source) = open_own(state_dir, vm, name, &volume)?.filter(|_| !image.exists()) {
+    if let Some(source) = open_unless_lost(state_dir, vm, name, &volume)?
+        && !image.exists()
+    {
         let partial = dir.join(format!("{name}.partial"));
         remove(&partial)?;
         let pair = Pair::new(source, &partial)?;
@@ -160,9 +161,8 @@ async fn copy_now(
         blocking(move || {
             if writes.exists() {
                 let target = File::options().write(true).open(&partial).map_err(failed("open", &partial))?;
-                File::open(&writes)
-                    .and_then(|file| overlay::apply(&file, &target))
-                    .map_err(failed("merge", &writes))?;
+                let merged = File::open(&writes).and_then(|file| overlay::apply(&file, &target));
+                merged.map_err(failed("merge", &writes))?;
             }
             set_mode(&partial, 0o644).and_then(|()| sync(&partial))?;
             fs::rename(&partial, &image).map_err(failed("rename", &partial))
@@ -196,7 +196,7 @@ impl DiskVolumes {
         let volume = Image { image: entry.image.clone(), size_mib: 0, instance: entry.instance };
         let merge = move |state_dir: &Path| {
             let vm_dir = VmDir::make(state_dir, &id)?;
-            Ok(match open_own(state_dir, &id, &name, &volume)? {
+            Ok(match open_unless_lost(state_dir, &id, &name, &volume)? {
                 Some(image) => overlay::merge(&vm_dir, &name, &image)?,
                 // It would damage any other image.
                 None => keep_replaced(&vm_dir, &name, &overlay::name_of(&name)).map(|()| true)?,
@@ -216,11 +216,7 @@ impl DiskVolumes {
                 continue;
             }
             let _settling = self.settling.of(vm).lock_owned().await;
-            let refused = |cause| VolumeError::Disk {
-                action: "merge the overlay of",
-                path: entry.image.clone(),
-                cause,
-            };
+            let refused = disk_error("merge the overlay of", entry.image.as_ref());
             let merged = async {
                 self.copy_dependents(vm, &name, &unreported()).await?;
                 self.merge_stopped(vm, &name, &entry).await
@@ -239,35 +235,26 @@ impl DiskVolumes {
         images: &[VolumeImage],
     ) -> Result<(), VolumeError> {
         let select = |name: &VolumeName, entry: &Entry| {
-            let Some(wanted) =
-                images.iter().find(|wanted| wanted.name == *name || wanted.image == entry.image)
-            else {
-                return Ok(false);
-            };
+            let wanted = images.iter().find(|wanted| wanted.name == *name || wanted.image == entry.image);
+            let Some(wanted) = wanted else { return Ok(false) };
             let vm_dir = VmDir::make(&self.state_dir, vm)?;
             Ok(Entry::of(wanted).as_ref() != Some(entry)
                 || wanted.name != *name
                 || dependents(&self.state_dir, vm, name).is_empty()
-                || vm_dir.is_there(&crate::import::import_name(name))?
+                || vm_dir.exists(&crate::import::import_name(name))?
                 || !wanted.may_have_overlay
                 || wanted.size_mib << 20 > qcow2::SIZE_MAX)
         };
         self.settle_stopped(vm, select).await?;
         let has_grown = |name: &VolumeName, _: &Entry| {
-            let wanted = images.iter().find(|wanted| wanted.name == *name);
-            wanted
-                .map_or(Ok(false), |wanted| overlay::is_too_small(&VmDir::make(&self.state_dir, vm)?, wanted))
+            let Some(wanted) = images.iter().find(|wanted| wanted.name == *name) else { return Ok(false) };
+            overlay::is_too_small(&VmDir::make(&self.state_dir, vm)?, wanted)
         };
         // A disk without room for a copy must not keep the guest from running at its earlier size.
         if let Err(error) = self.settle_stopped(vm, has_grown).await {
             tracing::warn!(%vm, error = chain(&error), "a volume gets its new size only at a later start");
         }
         Ok(())
-    }
-
-    /// The VMs whose hypervisor runs, or is about to.
-    pub(crate) fn started(&self) -> parking_lot::MutexGuard<'_, BTreeSet<VmId>> {
-        self.started.lock()
     }
 }
 
@@ -292,12 +279,12 @@ impl DiskCopies {
             let overlay = overlay::name_of(&name);
             // A start that has found a deferred copy creates its overlay under this lock.
             let has_overlay =
-                volumes.with_vm_lock(vm, move |state_dir| VmDir::make(state_dir, &id)?.is_there(&overlay));
+                volumes.with_vm_lock(vm, move |state_dir| VmDir::make(state_dir, &id)?.exists(&overlay));
             if !has_overlay.await? && !is_interrupted {
                 continue;
             }
             match self.merge_running(vm, &name, &entry.image, progress).await {
-                Err(CopyError::NoSocket) if !volumes.started().contains(vm) => {
+                Err(CopyError::NoSocket) if !volumes.started.lock().contains(vm) => {
                     if !volumes.merge_stopped(vm, &name, &entry).await? {
                         return Err(CopyError::NoSocket);
                     }
@@ -338,10 +325,9 @@ impl DiskCopies {
     pub(super) async fn settle_after_update(&self, vm: &VmId) -> Result<(), CopyError> {
         let state_dir = &self.volumes.state_dir;
         let is_needed = unsettled(state_dir, vm)?.iter().any(|(name, _)| {
-            let notes = dependents(state_dir, vm, name)
-                .into_iter()
-                .filter_map(|dir| read_json::<Note>(&note_in(&dir, name)));
-            notes.into_iter().any(|note| note.is_temporary)
+            let is_temporary =
+                |dir: &PathBuf| read_json(&note_in(dir, name)).is_some_and(|note: Note| note.is_temporary);
+            dependents(state_dir, vm, name).iter().any(is_temporary)
         });
         if is_needed { Ok(()) } else { self.settle(vm, &unreported()).await }
     }
@@ -373,7 +359,7 @@ impl DiskCopies {
         if job.order.defers_copy {
             let _settling = self.volumes.settling.of(&job.vm).lock_owned().await;
             for (name, volume) in job.order.volumes.iter().filter(|(name, _)| is_deferred(snapshot, name)) {
-                open_own(&self.volumes.state_dir, &job.vm, name, volume)?.ok_or_else(|| {
+                open_unless_lost(&self.volumes.state_dir, &job.vm, name, volume)?.ok_or_else(|| {
                     CopyError::Missing { volume: name.clone(), path: self.guest(&job.vm).directory }
                 })?;
                 defer(&self.work_dir(job), name, volume)?;

@@ -100,15 +100,15 @@ pub(super) fn open(dir: &Path, volume: &VolumeName) -> Result<File, CopyError> {
 
 /// Creates a sparse file that a confined program can write.
 pub(crate) fn create(path: &Path, size: u64) -> Result<File, CopyError> {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .open(path)
-        .map_err(failed("create", path))?;
+    let created = OpenOptions::new().read(true).write(true).create_new(true).open(path);
+    let file = created.map_err(failed("create", path))?;
     disable_copy_on_write(&file);
     file.set_len(size).map_err(failed("create", path))?;
     set_mode(path, 0o666).map(|()| file)
+}
+
+pub(super) fn open_writable(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).open(path)
 }
 
 /// Turns a range into a hole.
@@ -124,9 +124,8 @@ pub(super) fn flush(file: &File) -> io::Result<()> {
 
 /// `None` if the file system has no direct I/O.
 fn open_direct(path: &Path) -> Option<File> {
-    rustix::fs::open(path, OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())
-        .ok()
-        .map(File::from)
+    let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
+    rustix::fs::open(path, flags, Mode::empty()).ok().map(File::from)
 }
 
 pub(super) fn reopen_direct(file: &File) -> Option<File> {
@@ -157,19 +156,41 @@ fn read(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
     file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
 }
 
-/// The runs of blocks that are not zero.
-pub(super) fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
+pub(super) fn is_zero(block: &[u8]) -> bool {
+    [0; BLOCK_BYTES].starts_with(block)
+}
+
+/// The runs of blocks that are not zero, each with its position in a file that has `bytes` at `offset`.
+fn runs(bytes: &[u8], offset: u64) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
     let mut runs: Vec<Range<usize>> = Vec::new();
-    for (index, block) in
-        bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| ![0; BLOCK_BYTES].starts_with(block))
-    {
+    for (index, block) in bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| !is_zero(block)) {
         let start = index * BLOCK_BYTES;
         match runs.last_mut() {
             Some(run) if run.end == start => run.end += block.len(),
             _ => runs.push(start..start + block.len()),
         }
     }
-    runs
+    runs.into_iter().map(move |run| (offset + run.start as u64, bytes.get(run).unwrap_or_default()))
+}
+
+/// Writes the blocks that are not zero.
+pub(super) fn write_sparse(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    runs(bytes, offset).try_for_each(|(at, run)| file.write_all_at(run, at))
+}
+
+/// Reads at most one chunk, and a whole one through `direct`. `memory` must have a block to spare, for the alignment.
+pub(super) fn read_chunk<'a>(
+    file: &File,
+    direct: Option<&File>,
+    range: &Range<u64>,
+    memory: &'a mut [u8],
+) -> io::Result<&'a [u8]> {
+    let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+    let bytes = memory.get_mut(aligned..aligned + length).unwrap_or_default();
+    let source = if length == CHUNK { direct.unwrap_or(file) } else { file };
+    source.read_exact_at(bytes, range.start)?;
+    Ok(bytes)
 }
 
 /// An image, and its copy of the same size.
@@ -194,22 +215,14 @@ impl Pair {
     pub(super) fn of(source: File, target: File, path: &Path) -> Result<Self, CopyError> {
         let found = source.metadata().map_err(failed("inspect the source of", path))?;
         let size = target.metadata().map_err(failed("inspect", path))?.len();
-        Ok(Self {
-            source,
-            ranges: DataRanges::default(),
-            target,
-            path: path.to_owned(),
-            size,
-            allocated: found.blocks() * 512,
-        })
+        let allocated = found.blocks() * 512;
+        Ok(Self { source, ranges: DataRanges::default(), target, path: path.to_owned(), size, allocated })
     }
 
     fn clone_range(&self, range: &Range<u64>) -> io::Result<()> {
         let Some(length) = NonZeroU64::new(range.end - range.start) else { return Ok(()) };
-        ReflinkBlockBuilder::new(&self.source, &self.target, length)
-            .from_offset(range.start)
-            .to_offset(range.start)
-            .reflink_block()
+        let clone = ReflinkBlockBuilder::new(&self.source, &self.target, length);
+        clone.from_offset(range.start).to_offset(range.start).reflink_block()
     }
 
     /// Whether the file system has reflinks. It clones the beginning, and removes it again.
@@ -238,25 +251,16 @@ impl Pair {
     fn copy_chunks(&self, mut offset: u64) -> io::Result<u64> {
         // Whole chunks bypass the page cache, which costs more CPU time than the copy itself.
         let (direct_source, direct_target) = (reopen_direct(&self.source), reopen_direct(&self.target));
+        let chunk_target = direct_target.as_ref().unwrap_or(&self.target);
         let mut memory = vec![0; CHUNK + BLOCK_BYTES];
-        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
         for _ in 0..SYNC_BYTES / CHUNK_BYTES {
             let Some(range) = self.ranges.next(&self.source, offset, self.size, CHUNK_BYTES)? else {
                 return Ok(self.size);
             };
-            let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
-            let bytes = memory.get_mut(aligned..aligned + length).unwrap_or_default();
-            direct_source
-                .as_ref()
-                .filter(|_| length == CHUNK)
-                .unwrap_or(&self.source)
-                .read_exact_at(bytes, range.start)?;
-            for run in runs(bytes) {
-                let target = direct_target.as_ref().filter(|_| run.len() == CHUNK).unwrap_or(&self.target);
-                target.write_all_at(
-                    bytes.get(run.clone()).unwrap_or_default(),
-                    range.start + run.start as u64,
-                )?;
+            let bytes = read_chunk(&self.source, direct_source.as_ref(), &range, &mut memory)?;
+            for (at, run) in runs(bytes, range.start) {
+                let target = if run.len() == CHUNK { chunk_target } else { &self.target };
+                target.write_all_at(run, at)?;
             }
             offset = range.end;
         }
@@ -325,11 +329,8 @@ impl ImageReader for Reader {
                     return Ok((size, Vec::new()));
                 };
                 let bytes = read(file, &range).map_err(&unreadable)?;
-                let extent = |run: Range<usize>| Extent {
-                    offset: range.start + run.start as u64,
-                    data: bytes.get(run).unwrap_or_default().to_vec(),
-                };
-                Ok((range.end, runs(&bytes).into_iter().rev().map(extent).collect()))
+                let extent = |(offset, run): (u64, &[u8])| Extent { offset, data: run.to_vec() };
+                Ok((range.end, runs(&bytes, range.start).rev().map(extent).collect()))
             })
             .await?;
         }

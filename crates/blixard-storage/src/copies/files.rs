@@ -38,10 +38,8 @@ fn sources_of(layers: &mut [Layer<impl ReadAt>], section: u64) -> io::Result<Sou
     for (index, layer) in layers.iter_mut().enumerate() {
         sources.resize(length_before(layer.size, section * SECTION_BYTES, SECTION).div_ceil(BLOCK), None);
         for run in layer.runs(section)? {
-            for (skipped, source) in (0..run.range.len() as u64)
-                .step_by(BLOCK)
-                .zip(sources.iter_mut().skip(run.range.start / BLOCK))
-            {
+            let blocks = sources.iter_mut().skip(run.range.start / BLOCK);
+            for (skipped, source) in (0..run.range.len() as u64).step_by(BLOCK).zip(blocks) {
                 *source = run.source.map(|at| (index, at + skipped));
             }
         }
@@ -56,9 +54,8 @@ impl<F: ReadAt> ReadAt for Stack<F> {
             let (section, within) =
                 (offset / SECTION_BYTES, length_before(offset % SECTION_BYTES, 0, SECTION));
             let sources = sections.remove(&section).map_or_else(|| sources_of(&mut layers, section), Ok)?;
-            let first = *sources
-                .get(within / BLOCK)
-                .ok_or_else(|| io::Error::other("its file system is larger than the volume"))?;
+            let beyond = || io::Error::other("its file system is larger than the volume");
+            let first = *sources.get(within / BLOCK).ok_or_else(beyond)?;
             let following = sources.iter().skip(within / BLOCK).zip((0..).step_by(BLOCK));
             let adjacent = following
                 .take_while(|(source, skipped)| **source == first.map(|(layer, at)| (layer, at + skipped)))
@@ -115,10 +112,9 @@ impl DiskCopies {
                 let (connection, other) = Connection::new().map_err(&failed)?;
                 let name = super::shares::files_in("".as_ref(), &query.volume).display().to_string();
                 let sent = blocking(move || {
-                    connection
-                        .greet()
-                        .and_then(|()| send(&connection, connection.node(&id, &name)?, &query, sink))
-                        .map_err(failed)
+                    let root =
+                        connection.greet().and_then(|()| connection.node(&id, &name)).map_err(&failed)?;
+                    send(&connection, root, &query, sink).map_err(failed)
                 });
                 let (sent, mounted) = tokio::join!(sent, self.restic.mount(&repository, other));
                 sent.or_else(|error| mounted.and(Err(error)))
@@ -148,14 +144,10 @@ impl DiskCopies {
             self.manifest_of(&repository, &id).await?.volumes.remove(&query.volume).ok_or_else(missing)?;
         let (connection, other) = Connection::new().map_err(&failed)?;
         let served = blocking(move || {
-            let layers = connection.greet().and_then(|()| {
-                chain.files.iter().map(|part| part.layer(connection.open(&id, &part.name)?)).collect()
-            });
-            layers
-                .and_then(|layers| {
-                    serve(socket, &Stack { layers: RefCell::new(layers), sections: RefCell::default() }, sink)
-                })
-                .map_err(failed)
+            connection.greet().map_err(&failed)?;
+            let layers = chain.files.iter().map(|part| part.layer(connection.open(&id, &part.name)?));
+            let layers = RefCell::new(layers.collect::<io::Result<_>>().map_err(&failed)?);
+            serve(socket, &Stack { layers, sections: RefCell::default() }, sink).map_err(failed)
         });
         let (served, mounted) = tokio::join!(served, self.restic.mount(&repository, other));
         served.or_else(|error| mounted.and(Err(error)))

@@ -11,28 +11,26 @@ use blixard_core::fencing::assignment::data::Kept;
 use blixard_core::model::Creation;
 use blixard_core::model::command::PhaseResult;
 use blixard_core::ports::copies::{CopyError, Job};
-use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
+use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_model::codec::HasBacking;
 use blixard_model::{VmId, VolumeName};
 
-use super::capture::open_own;
+use super::capture::open_unless_lost;
 use super::deferred::{self, is_deferred};
 use super::file::{self, Pair};
 use super::shares::has_share;
-use super::{DiskCopies, image_in};
-use crate::Work;
+use super::{DiskCopies, image_in, unformatted};
+use crate::VmVolumes;
 use crate::disk::{failed, make_dir, remove, set_mode, sync, write_json};
-use crate::format::Formatter;
 use crate::image::VmDir;
 use crate::import::keep_replaced;
 use crate::places::Purpose;
-use crate::register::{Entry, Register};
 
 /// A file in the work directory. Once it exists, a copy that is missing has been installed.
 const BEGUN: &str = "installing";
 
 struct Installation {
-    work: Work,
+    work: VmVolumes,
     copies: PathBuf,
     /// The directory of the snapshot that keeps the replaced images.
     kept: Option<(PathBuf, Kept)>,
@@ -58,13 +56,20 @@ pub(super) fn copy_in(
     volume: &VolumeName,
     image: &str,
 ) -> Result<(), CopyError> {
-    let (vm_dir, image) = vm_dir.around(image)?;
+    let (vm_dir, image) = vm_dir.containing_dir(image)?;
     let path = PathBuf::from(vm_dir.path_of(""));
     let target = vm_dir.create_unnamed(source.metadata().map_err(failed("inspect", &path))?.len())?;
     copy(source, &target, &path)?;
     let new = format!(".{volume}.new");
-    vm_dir.remove(&new).and_then(|()| vm_dir.give_name(&target, &new))?;
+    vm_dir.remove(&new).and_then(|()| vm_dir.link_unnamed(&target, &new))?;
     Ok(vm_dir.rename(&new, image, None)?)
+}
+
+/// Gives a file the owner of the snapshot `dir`, where it will be at `path`. The VM's account may pass to another VM.
+pub(super) fn take_from_vm(file: &File, dir: &Path, path: &Path) -> Result<(), CopyError> {
+    let owner = fs::metadata(dir).map_err(failed("inspect", dir))?;
+    std::os::unix::fs::fchown(file, Some(owner.uid()), Some(owner.gid()))
+        .map_err(failed("change the owner of", path))
 }
 
 /// A file in the snapshot of a restore. It says that the volume's own data was lost before the restore.
@@ -95,10 +100,11 @@ impl Installation {
     fn run(&mut self, volumes: &Images) -> Result<PhaseResult, CopyError> {
         let marker = self.copies.join(BEGUN);
         if !marker.exists() {
-            volumes
-                .keys()
-                .filter(|name| !has_share(&self.copies, name) && !is_deferred(&self.copies, name))
-                .try_for_each(|name| file::open(&self.copies, name).map(drop))?;
+            for name in volumes.keys() {
+                if !has_share(&self.copies, name) && !is_deferred(&self.copies, name) {
+                    file::open(&self.copies, name)?;
+                }
+            }
             fs::write(&marker, "").map_err(failed("create", &marker)).and_then(|()| sync(&self.copies))?;
         }
         for volume in volumes.iter().filter(|(name, _)| is_deferred(&self.copies, name)) {
@@ -107,17 +113,8 @@ impl Installation {
             let (kept, _) = self.kept.as_ref().ok_or_else(no_snapshot)?;
             deferred::revert(&self.work.vm_dir, volume, &self.copies, kept)?;
         }
-        let images = volumes.iter().map(|(name, image)| VolumeImage {
-            name: name.clone(),
-            image: image.image.clone(),
-            size_mib: image.size_mib,
-            origin: ImageOrigin::Local { instance: image.instance, made: Creation::Created },
-            fs_type: None,
-            label: None,
-            is_9p: false,
-            may_have_overlay: false,
-        });
-        let images: Vec<_> = images.collect();
+        let images: Vec<_> =
+            volumes.iter().map(|(name, image)| unformatted(name, image, Creation::Created)).collect();
         self.work.clear_conflicts(&images)?;
         for wanted in &images {
             if wanted.backing().is_directory() || image_in(&self.copies, &wanted.name).exists() {
@@ -136,12 +133,8 @@ impl Installation {
         }
         let Some((dir, kept)) = &self.kept else { return Ok(PhaseResult::default()) };
         file::finish(dir)?;
-        let missing = kept
-            .volumes
-            .iter()
-            .filter(|name| !image_in(dir, name).exists() && !has_share(dir, name) && !is_deferred(dir, name))
-            .cloned()
-            .collect();
+        let is_kept = |name| image_in(dir, name).exists() || has_share(dir, name) || is_deferred(dir, name);
+        let missing = kept.volumes.iter().filter(|&name| !is_kept(name)).cloned().collect();
         Ok(PhaseResult { missing, ..PhaseResult::default() })
     }
 
@@ -156,10 +149,7 @@ impl Installation {
         else {
             return Ok(keep_replaced(vm_dir, &wanted.name, &wanted.image)?);
         };
-        // The VM's account may be given to another VM.
-        let owner = fs::metadata(dir).map_err(failed("inspect", dir))?;
-        std::os::unix::fs::fchown(&old, Some(owner.uid()), Some(owner.gid()))
-            .map_err(failed("change the owner of", &path))?;
+        take_from_vm(&old, dir, &path)?;
         match vm_dir.move_out(&wanted.image, &path) {
             Err(error) if is_other_file_system(&error) => {
                 let (new, size) =
@@ -174,12 +164,9 @@ impl Installation {
     }
 
     fn place(&mut self, wanted: &VolumeImage) -> Result<(), CopyError> {
-        let Work { vm_dir, register, .. } = &mut self.work;
-        if let Some(entry) = Entry::of(wanted) {
-            register.add(&wanted.name, entry)?;
-        }
-        move_image_in(&self.copies, vm_dir, &wanted.name, &wanted.image)?;
-        Ok(vm_dir.adopt(wanted, None)?)
+        self.work.register_image(wanted)?;
+        move_image_in(&self.copies, &self.work.vm_dir, &wanted.name, &wanted.image)?;
+        Ok(self.work.vm_dir.adopt(wanted, None)?)
     }
 }
 
@@ -209,15 +196,7 @@ impl DiskCopies {
         }
         let names: Vec<VolumeName> = volumes.keys().cloned().collect();
         let installed = self.volumes.with_vm_lock(vm, move |state_dir| {
-            let (vm_dir, register) = (VmDir::make(state_dir, &id)?, Register::read(state_dir, &id)?);
-            let work = Work {
-                shares: crate::places::vm_shares_dir(state_dir, &id),
-                vm: id,
-                vm_dir,
-                register,
-                owner: None,
-                formatter: Formatter::default(),
-            };
+            let work = VmVolumes::open(state_dir, id)?;
             let made = kept.as_ref().map_or(Ok(()), |(dir, _)| make_dir(&root, dir));
             Ok(made.and_then(|()| Installation { work, copies, kept }.run(&volumes)))
         });
@@ -240,7 +219,7 @@ impl DiskCopies {
             let purpose = Purpose::Restore { had_data: kept.is_some() };
             self.volumes.claim(vm, name, &volume.image, purpose).await?.is_recognized
         } else {
-            !matches!(open_own(&self.volumes.state_dir, vm, name, volume), Ok(None))
+            !matches!(open_unless_lost(&self.volumes.state_dir, vm, name, volume), Ok(None))
         };
         match kept {
             // After the first attempt, the installation itself has replaced the image.

@@ -20,15 +20,12 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::moves::{MoveTarget, Moves, Transfer};
-use blixard_core::ports::volumes::{IMPORT_SUFFIX, ImageOrigin, VolumeImage};
+use blixard_core::ports::volumes::IMPORT_SUFFIX;
 use blixard_model::{FailureReason, Sha256Hash, VmId};
 
-use super::DiskCopies;
-use crate::Work;
+use super::{DiskCopies, unformatted};
+use crate::VmVolumes;
 use crate::disk::{blocking, remove};
-use crate::format::Formatter;
-use crate::image::VmDir;
-use crate::register::Register;
 
 /// A file in a VM's directory of copies that names the move which may have paused its guest.
 const MARKER: &str = "moving";
@@ -74,36 +71,20 @@ fn part_of(job: &Job) -> Result<&blixard_core::fencing::assignment::data::Transf
 impl DiskCopies {
     /// Creates the empty images of a VM that moves here. Older images of its volumes are set aside.
     pub(super) async fn reserve(&self, job: &Job) -> Result<(), CopyError> {
-        let images = job.order.volumes.iter().map(|(name, image)| VolumeImage {
-            name: name.clone(),
-            image: image.image.clone(),
-            size_mib: image.size_mib,
-            origin: ImageOrigin::Local { instance: image.instance, made: Creation::Reserved },
-            fs_type: None,
-            label: None,
-            is_9p: false,
-            may_have_overlay: false,
-        });
+        let images =
+            job.order.volumes.iter().map(|(name, image)| unformatted(name, image, Creation::Reserved));
         self.volumes.settle_stopped(&job.vm, |_, _| Ok(true)).await?;
         let (vm, images): (_, Vec<_>) = (job.vm.clone(), images.collect());
         let reserved = self.volumes.with_vm_lock(&job.vm, move |state_dir| {
-            let (vm_dir, register) = (VmDir::make(state_dir, &vm)?, Register::read(state_dir, &vm)?);
+            let mut work = VmVolumes::open(state_dir, vm)?;
             for waiting in images.iter().map(|image| format!("{}{IMPORT_SUFFIX}", image.name)) {
-                if vm_dir.is_there(&waiting)? {
-                    let path = vm_dir.path_of(&waiting);
-                    return Ok(Err(failure(format!(
-                        "the imported disk {path} on the target would replace the volume; remove it"
-                    ))));
+                if work.vm_dir.exists(&waiting)? {
+                    let path = work.vm_dir.path_of(&waiting);
+                    let reason =
+                        format!("the imported disk {path} on the target would replace the volume; remove it");
+                    return Ok(Err(failure(reason)));
                 }
             }
-            let mut work = Work {
-                shares: crate::places::vm_shares_dir(state_dir, &vm),
-                vm,
-                vm_dir,
-                register,
-                owner: None,
-                formatter: Formatter::default(),
-            };
             work.clear_conflicts(&images)?;
             work.prepare(&images).map(|_| Ok(()))
         });

@@ -38,11 +38,8 @@ impl DiskCopies {
     /// The hypervisor's control, if the copy of these volumes needs a pause through it. A single share has one instant by
     /// itself.
     pub(super) async fn pauses_for(&self, job: &Job, attached: &BTreeSet<VolumeName>) -> Option<&dyn Pauses> {
-        let has_image = job
-            .order
-            .volumes
-            .iter()
-            .any(|(name, volume)| attached.contains(name) && !volume.backing().is_directory());
+        let mut images = job.order.volumes.iter().filter(|(_, volume)| !volume.backing().is_directory());
+        let has_image = images.any(|(name, _)| attached.contains(name));
         if !has_image && attached.len() <= 1 {
             return None;
         }
@@ -69,10 +66,8 @@ impl DiskCopies {
                 pairs.push(Pair::new(image, &image_in(&work, name))?);
             }
         }
-        let clones: Vec<_> = sources
-            .iter()
-            .filter_map(|source| Some((Arc::clone(&source.image), source.clone.clone()?)))
-            .collect();
+        let with_clone = |source: &Source| Some((Arc::clone(&source.image), source.clone.clone()?));
+        let clones: Vec<_> = sources.iter().filter_map(with_clone).collect();
         let clone_all = move || clones.iter().try_for_each(|(image, clone)| clone_file(image, clone));
         self.freeze_at(pending, |snapshots| {
             let instant: InPause = Box::pin(async {
@@ -101,14 +96,14 @@ impl DiskCopies {
     ) -> Result<Source, CopyError> {
         let vm_dir = VmDir::make(&self.volumes.state_dir, &job.vm)?;
         let path = PathBuf::from(vm_dir.path_of(image));
-        let around = vm_dir.around(image)?.0;
+        let parent = vm_dir.containing_dir(image)?.0;
         let not_clonable = || CopyError::NotClonable { path: path.display().to_string() };
         let clone = if is_on_zfs(&file) {
             let layout = self.volumes.script.file_system(&path).await?;
             pending.push(Self::plan_snapshot(&layout, &self.work_dir(job), name)?.ok_or_else(not_clonable)?);
             None
-        } else if has_reflinks(Path::new(&around.path_of(""))) {
-            Some(Arc::new(around.create_unnamed(0)?))
+        } else if has_reflinks(Path::new(&parent.path_of(""))) {
+            Some(Arc::new(parent.create_unnamed(0)?))
         } else {
             return Err(not_clonable());
         };
@@ -125,7 +120,7 @@ impl DiskCopies {
         if let Some(clone) = &source.clone {
             return clone.try_clone().map_err(unreadable);
         }
-        let opened = self.open_share(&self.work_dir(job), &source.name, &job.order.key.to_string()).await?;
+        let opened = self.open_work_share(job, &source.name).await?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let open = || {
             let file = File::from(rustix::fs::open(&opened.path, flags, Mode::empty())?);

@@ -52,17 +52,14 @@ impl Demands {
         let mounts = MountTable::read().map_err(&unreadable)?;
         let device = mounts.containing(&real.to_string_lossy()).map(|mount| mount.device.as_str());
         let room = Room::at(directory).map_err(&unreadable)?;
-        self.add(
-            device.unwrap_or_default(),
-            Demand { path: directory.to_owned(), room, needed, reserve_mib: RESERVE_MIB },
-        );
+        let demand = Demand { path: directory.to_owned(), room, needed, reserve_mib: RESERVE_MIB };
+        self.add(device.unwrap_or_default(), demand);
         Ok(())
     }
 
     fn check(&self) -> Result<(), CopyError> {
-        self.0
-            .values()
-            .try_for_each(|demand| demand.room.check(&demand.path, demand.needed, demand.reserve_mib))
+        let mut demands = self.0.values();
+        demands.try_for_each(|demand| demand.room.check(&demand.path, demand.needed, demand.reserve_mib))
     }
 }
 
@@ -89,14 +86,9 @@ impl DiskCopies {
         for (name, volume) in job.order.volumes.iter().filter(|(name, _)| !job.order.rbd.contains_key(*name))
         {
             let had_data = replaced.contains(name);
-            let has_data = if volume.backing().is_in_place() {
-                self.volumes
-                    .claim(&job.vm, name, &volume.image, Purpose::Restore { had_data })
-                    .await?
-                    .has_data
-            } else {
-                true
-            };
+            let purpose = Purpose::Restore { had_data };
+            let has_data = !volume.backing().is_in_place()
+                || self.volumes.claim(&job.vm, name, &volume.image, purpose).await?.has_data;
             if volume.backing().is_directory() {
                 self.check_share(job, (name, volume), (had_data, has_data), &mut demands).await?;
             } else if !super::deferred::is_deferred(&self.work_dir(job), name) {
@@ -115,23 +107,19 @@ impl DiskCopies {
     ) -> Result<(), CopyError> {
         let work = self.work_dir(job);
         let vm_dir = VmDir::make(&self.volumes.state_dir, &job.vm)?;
-        let around = vm_dir.around(&volume.image)?.0;
-        let directory = PathBuf::from(around.path_of(""));
+        let parent = vm_dir.containing_dir(&volume.image)?.0;
+        let directory = PathBuf::from(parent.path_of(""));
+        let path = PathBuf::from(vm_dir.path_of(&volume.image));
         let present = match vm_dir.open(&volume.image) {
             // The installation replaces the link to a shared volume.
-            Err(_)
-                if Path::new(&vm_dir.path_of(&volume.image)).is_symlink()
-                    && !volume.backing().is_in_place() =>
-            {
-                None
-            }
+            Err(_) if path.is_symlink() && !volume.backing().is_in_place() => None,
             present => present?,
         };
         if is_same_mount(&work, &directory) {
             return demands.add_at(&directory, Amount::file(0));
         }
         let new = file::open(&work, name)?;
-        let can_clone = clone_file(&new, &around.create_unnamed(0)?).is_ok();
+        let can_clone = clone_file(&new, &parent.create_unnamed(0)?).is_ok();
         let copied = |image: &File| Amount::file(if can_clone { 0 } else { allocated(image) + SYNC_BYTES });
         let mut needed = copied(&new);
         if is_kept && let Some(present) = present {
@@ -153,8 +141,8 @@ impl DiskCopies {
         let work = self.work_dir(job);
         let script = &self.volumes.script;
         let vm_shares = create_vm_shares_dir(&self.volumes.state_dir, &job.vm)?;
-        let live = self.volumes.share_path(&job.vm, name, &volume.image, volume.instance);
-        let source = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
+        let live = self.volumes.share_path(&job.vm, name, volume);
+        let source = self.open_work_share(job, name).await?.path;
         if !volume.backing().is_in_place() && !live.exists() {
             return demands.add_at(&vm_shares, self.check_copy(&source, &vm_shares, &BTreeSet::new()).await?);
         }

@@ -24,6 +24,8 @@ pub(crate) const IMG: Program = Program { name: "qemu-img", package: "qemu-utils
 const OUTPUT: &str = "/run/blixard-data/output";
 
 const SOCKET: &str = "nbd.sock";
+const DISCARD: &str = "--discard=unmap";
+const DETECT_ZEROES: &str = "--detect-zeroes=unmap";
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// From version 10, `qemu-nbd` drops a client that has not finished its handshake after 10 s. QEMU begins it only when
@@ -60,6 +62,18 @@ pub(crate) fn access(output: &Path) -> Access {
     Access { mounts, directory: Some(OUTPUT), merges_output: true, ..Access::default() }
 }
 
+/// `start` is the shell command that executes `qemu-nbd`.
+fn nbd_command(
+    programs: &Programs,
+    start: &str,
+    arguments: &[&str],
+    access: Access,
+) -> Result<SandboxedProgram, CopyError> {
+    let shell = ["/bin/sh", "-c", &format!("{AWAIT_CLIENT}; {start}"), "sh", &programs.find(NBD)?];
+    let argv = shell.iter().chain(arguments).map(|&argument| argument.to_owned()).collect();
+    Ok(programs.command("mirror", argv, access))
+}
+
 /// The directory of a file, and its name.
 pub(crate) fn split(path: &Path) -> (&Path, String) {
     (path.parent().unwrap_or(path), path.file_name().unwrap_or_default().display().to_string())
@@ -84,21 +98,12 @@ impl Served {
 
     /// Runs until its only client has disconnected. It takes no lock, so the guest need not wait for its exit.
     pub(super) fn server(&self, programs: Programs) -> Result<Pending<'static, ()>, CopyError> {
-        let argv = [
-            "/bin/sh",
-            "-c",
-            &format!(r#"{AWAIT_CLIENT}; exec "$@""#),
-            "sh",
-            &programs.find(NBD)?,
-            if self.is_direct { "--cache=none" } else { "--cache=writeback" },
-            "--discard=unmap",
-            "--detect-zeroes=unmap",
-            &format!("--socket={OUTPUT}/{SOCKET}"),
-            "--image-opts",
-            "driver=raw,file.driver=file,file.filename=/proc/self/fd/0,file.locking=off",
-        ];
+        let cache = if self.is_direct { "--cache=none" } else { "--cache=writeback" };
+        let file = "driver=raw,file.driver=file,file.filename=/proc/self/fd/0,file.locking=off";
+        let arguments =
+            [cache, DISCARD, DETECT_ZEROES, &format!("--socket={OUTPUT}/{SOCKET}"), "--image-opts", file];
         let access = Access { input: Some(Input(Arc::clone(&self.image))), ..access(&self.dir) };
-        let command = programs.command("mirror", argv.map(str::to_owned).into(), access);
+        let command = nbd_command(&programs, r#"exec "$@""#, &arguments, access)?;
         Ok(Box::pin(async move { run(&programs, NBD, command, |_| ()).await }))
     }
 
@@ -109,17 +114,10 @@ impl Served {
         let dir = File::open(&self.dir).map_err(&unusable)?;
         let path = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
         loop {
-            match tokio::net::UnixStream::connect(&path).await {
-                Ok(stream) => {
-                    return stream
-                        .readable()
-                        .await
-                        .and_then(|()| stream.into_std())
-                        .map(OwnedFd::from)
-                        .map_err(unusable);
-                }
-                Err(_) => tokio::time::sleep(CONNECT_INTERVAL).await,
+            if let Ok(stream) = tokio::net::UnixStream::connect(&path).await {
+                return await_greeting(stream).await.map_err(unusable);
             }
+            tokio::time::sleep(CONNECT_INTERVAL).await;
         }
     }
 }
@@ -128,6 +126,11 @@ impl Drop for Served {
     fn drop(&mut self) {
         let _ = rustix::fs::fchmod(&*self.image, rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR);
     }
+}
+
+async fn await_greeting(connection: tokio::net::UnixStream) -> io::Result<OwnedFd> {
+    connection.readable().await?;
+    connection.into_std().map(OwnedFd::from)
 }
 
 /// A listening socket without a name, and a connection to it.
@@ -150,25 +153,12 @@ pub(super) fn serve<'a>(
     let unusable = failed("create a socket in", dir);
     let (listener, connection) = connected_listener(dir).map_err(&unusable)?;
     let cache = &format!("--cache={}", cache_mode(image));
-    let (program, file) = (programs.find(NBD)?, split(image).1);
-    let argv = [
-        "/bin/sh",
-        "-c",
-        &format!("{AWAIT_CLIENT}; {ACTIVATE}"),
-        "sh",
-        &program,
-        "--format=raw",
-        cache,
-        "--discard=unmap",
-        "--detect-zeroes=unmap",
-        &file,
-    ];
+    let arguments = ["--format=raw", cache, DISCARD, DETECT_ZEROES, &split(image).1];
     let access = Access { input: Some(Input(Arc::new(listener.into()))), ..access(dir) };
-    let server =
-        run(programs, NBD, programs.command("mirror", argv.map(str::to_owned).into(), access), |_| ());
+    let server = run(programs, NBD, nbd_command(programs, ACTIVATE, &arguments, access)?, |_| ());
     let greeted = async move {
         let connection = tokio::net::UnixStream::from_std(connection).map_err(&unusable)?;
-        connection.readable().await.and_then(|()| connection.into_std()).map(OwnedFd::from).map_err(unusable)
+        await_greeting(connection).await.map_err(unusable)
     };
     Ok((Box::pin(server), Box::pin(greeted)))
 }

@@ -22,20 +22,14 @@ impl DiskCopies {
         for vm in [&rename.from, &job.vm] {
             self.volumes.settle_stopped(vm, |_, _| Ok(true)).await?;
         }
-        let _source = if rename.from == job.vm {
-            None
-        } else {
-            Some(self.volumes.locks.of(&rename.from).lock_owned().await)
-        };
+        let source_lock = self.volumes.locks.of(&rename.from);
+        let _source = if rename.from == job.vm { None } else { Some(source_lock.lock().await) };
         for (name, image) in job.order.volumes.clone() {
             let Some((old, instance)) = rename.volumes.get(&name).cloned() else { continue };
             let (from, to) =
                 (VolumeId { vm: rename.from.clone(), name: old }, VolumeId { vm: job.vm.clone(), name });
-            self.volumes
-                .with_vm_lock(&job.vm, move |state_dir| {
-                    Ok(move_volume(state_dir, (&from, instance), &to, image))
-                })
-                .await??;
+            let work = move |state_dir: &Path| Ok(move_volume(state_dir, (&from, instance), &to, image));
+            self.volumes.with_vm_lock(&job.vm, work).await??;
         }
         Ok(())
     }
@@ -56,7 +50,7 @@ fn move_volume(
     for (name, entry) in register.all() {
         let is_own = (&name, &entry) == (&to.name, &new) || (&to.vm, &name) == (&from.vm, &from.name);
         if !is_own && (name == to.name || entry.image == new.image) {
-            target.set_aside(&entry.image, &crate::aside(&name, entry.instance))?;
+            target.set_aside(&entry.image, &crate::life_name(&name, entry.instance))?;
             register.drop_entry(&name)?;
         }
     }
@@ -73,9 +67,10 @@ fn move_volume(
     }
     let image = old.backing().is_managed_image().then_some((old.image, new.image));
     for (before, after) in image.into_iter().chain([(import_name(&from.name), import_name(&to.name))]) {
-        let Some(file) = source.open(&before)?.filter(|_| (&from.vm, &before) != (&to.vm, &after)) else {
+        let Some(file) = source.open(&before)? else { continue };
+        if (&from.vm, &before) == (&to.vm, &after) {
             continue;
-        };
+        }
         keep_replaced(&target, &to.name, &after)?;
         target.sync_parents(&after)?;
         match source.rename_into(&before, &target, &after, None) {
@@ -121,7 +116,7 @@ mod tests {
             let image = Image { image: "data.img".to_owned(), size_mib: 1, instance: Epoch(3) };
             move_volume(dir.path(), (&from, Epoch(1)), &to, image).unwrap();
             let register = Register::read(dir.path(), &to.vm).unwrap();
-            assert_eq!(places::check_origin(dir.path(), &register, to).is_err(), is_replaced);
+            assert_eq!(places::check_origin(dir.path(), &register, &to.vm, &to.name).is_err(), is_replaced);
         }
     }
 

@@ -15,7 +15,7 @@ use blixard_core::ports::copies::{CopyError, Job};
 use blixard_core::ports::hypervisor::HypervisorError;
 use blixard_core::ports::mirror::InPause;
 use blixard_model::codec::HasBacking;
-use blixard_model::{VmId, VolumeId, VolumeName};
+use blixard_model::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -24,8 +24,8 @@ use super::install::lost_marker;
 use super::{DiskCopies, file};
 use crate::disk::{failed, make_dir, names, read_json, remove, sync, write_json};
 use crate::places::{
-    Claimed, Layout, Purpose, Transfer, check_origin, create_vm_shares_dir, has_data, refused, replaced,
-    short_hash,
+    Claimed, Layout, Purpose, Transfer, check_origin, create_vm_shares_dir, free_replaced_path, has_data,
+    refused, short_hash,
 };
 use crate::register::Register;
 
@@ -111,7 +111,7 @@ impl DiskCopies {
     ) -> Result<Pending, CopyError> {
         let mut pending = Pending::new();
         for (name, volume) in shares_of(job) {
-            let live = self.volumes.share_path(&job.vm, name, &volume.image, volume.instance);
+            let live = self.volumes.share_path(&job.vm, name, volume);
             let register = Register::read(&self.volumes.state_dir, &job.vm)?;
             let is_managed = !volume.backing().is_in_place();
             if register.get(name).is_none_or(|entry| entry.instance != volume.instance)
@@ -119,11 +119,7 @@ impl DiskCopies {
             {
                 return Err(CopyError::Missing { volume: name.clone(), path: live.display().to_string() });
             }
-            check_origin(
-                &self.volumes.state_dir,
-                &register,
-                VolumeId { vm: job.vm.clone(), name: name.clone() },
-            )?;
+            check_origin(&self.volumes.state_dir, &register, &job.vm, name)?;
             let layout = self.volumes.script.layout(&live).await?;
             if attached.contains(name) && layout.snapshot.is_none() {
                 return Err(CopyError::NotFreezable { path: live.display().to_string() });
@@ -170,12 +166,8 @@ impl DiskCopies {
         let Some(frozen) = Frozen::of(layout, &record) else { return Ok(()) };
         let frozen = Frozen { is_writable: true, ..frozen };
         write_json(&record, &frozen).map_err(failed("write", &record))?;
-        Ok(self
-            .volumes
-            .script
-            .on_host(&["branch", &frozen.mount, &frozen.subvolume, &frozen.id])
-            .await
-            .map(drop)?)
+        self.volumes.script.on_host(&["branch", &frozen.mount, &frozen.subvolume, &frozen.id]).await?;
+        Ok(())
     }
 
     /// The copy gets its name only when it is complete.
@@ -218,10 +210,8 @@ impl DiskCopies {
         }
         let broken = failed("snapshot a share for", &self.root());
         let (mut socket, other) = UnixStream::pair().map_err(&broken)?;
-        let other = other
-            .into_std()
-            .and_then(|stream| stream.set_nonblocking(false).map(|()| stream))
-            .map_err(&broken)?;
+        let other = other.into_std().map_err(&broken)?;
+        other.set_nonblocking(false).map_err(&broken)?;
         let mut words = vec!["freeze"];
         for (_, frozen) in &pending {
             words.extend([&frozen.mount, &frozen.subvolume, &frozen.id].map(String::as_str));
@@ -256,10 +246,16 @@ impl DiskCopies {
             let at = self.volumes.script.on_host(&["attach", &mount, &id, user, access]).await?.concat();
             return Ok(Opened { path: format!("{at}{path}").into(), mount: Some(at) });
         }
-        let missing = || CopyError::Missing { volume: name.clone(), path: dir.display().to_string() };
-        Some(Opened { path: files_in(dir, name), mount: None })
-            .filter(|opened| opened.path.exists())
-            .ok_or_else(missing)
+        let path = files_in(dir, name);
+        if !path.exists() {
+            return Err(CopyError::Missing { volume: name.clone(), path: dir.display().to_string() });
+        }
+        Ok(Opened { path, mount: None })
+    }
+
+    /// Opens a share in the job's work directory.
+    pub(super) async fn open_work_share(&self, job: &Job, name: &VolumeName) -> Result<Opened, CopyError> {
+        self.open_share(&self.work_dir(job), name, &job.order.key.to_string()).await
     }
 
     pub(super) async fn close(&self, opened: Opened) {
@@ -275,7 +271,7 @@ impl DiskCopies {
         for (name, _) in shares_of(job) {
             let (stored, work) = (job.order.stored_name(name), self.work_dir(job));
             if record_in(from, stored).exists() {
-                let _alone = self.releasing.lock().await;
+                let _releasing = self.releasing.lock().await;
                 fs::hard_link(record_in(from, stored), record_in(&work, name))
                     .map_err(failed("write to", &work))?;
             } else {
@@ -284,7 +280,7 @@ impl DiskCopies {
                 self.volumes.script.on_host(&["duplicate", &from, &to]).await?;
             }
             // A snapshot that another program has destroyed must fail the restore before its commit.
-            self.close(self.open_share(&work, name, &job.order.key.to_string()).await?).await;
+            self.close(self.open_work_share(job, name).await?).await;
         }
         Ok(())
     }
@@ -303,7 +299,7 @@ impl DiskCopies {
         } else if is_share_copy(path)
             && let Some(Frozen { id, mount, .. }) = read_json(path)
         {
-            let _alone = self.releasing.lock().await;
+            let _releasing = self.releasing.lock().await;
             if fs::metadata(path).is_ok_and(|found| found.nlink() == 1) {
                 self.volumes.script.on_host(&["destroy", &mount, &id]).await?;
             }
@@ -325,7 +321,7 @@ impl DiskCopies {
         if is_done.exists() {
             return Ok(());
         }
-        let live = self.volumes.share_path(vm, name, &share.image, share.instance);
+        let live = self.volumes.share_path(vm, name, share);
         let vm_shares = create_vm_shares_dir(&self.volumes.state_dir, vm)?;
         let claimed = if share.backing().is_in_place() {
             if *vm != job.vm {
@@ -357,7 +353,7 @@ impl DiskCopies {
                     self.freeze(self.begin_share(&live, &layout, dir, name).await?, None).await?;
                 }
                 None if claimed.has_data => {
-                    let path = replaced(&vm_shares.join(format!("{name}.new")));
+                    let path = free_replaced_path(&vm_shares.join(format!("{name}.new")));
                     self.copy_files(&live, &layout, &path).await?;
                     tracing::warn!(kept = %path.display(), "a restore replaces the files of a directory, which are kept");
                 }
@@ -365,7 +361,7 @@ impl DiskCopies {
             }
             write_json(&is_kept, &()).map_err(failed("write to", &work))?;
         }
-        let source = self.open_share(&work, name, &job.order.key.to_string()).await?;
+        let source = self.open_work_share(job, name).await?;
         let transfer = Transfer { from: &source.path, to: &live, preserved: &layout.preserved };
         script.restore(transfer, File::open(notes_in(&work, name)).ok()).await?;
         self.close(source).await;

@@ -6,13 +6,12 @@ use std::assert_matches;
 use std::os::unix::fs::FileExt as _;
 
 use async_trait::async_trait;
-use blixard_core::data::state::{Image, OperationPhase};
+use blixard_core::data::state::OperationPhase;
 use blixard_core::fencing::assignment::data::{Kept, OperationOrder};
-use blixard_core::model::Creation;
 use blixard_core::ports::mirror::{
     ChangeTarget, ChangedBlocks, DiskFiles, InPause, LiveDisks, MirrorProgress, MirrorSpeed, MirrorTarget,
 };
-use blixard_core::ports::volumes::{ImageOrigin, VolumeImage, Volumes as _};
+use blixard_core::ports::volumes::Volumes as _;
 use blixard_core::time::UnixMillis;
 use blixard_fakes::migration::FakeMigrations;
 use blixard_fakes::sandbox::ChildProcesses;
@@ -24,82 +23,59 @@ use crate::register::Register;
 
 const VOLUMES: [&str; 2] = ["data", "log"];
 
-pub(super) struct NoHypervisor;
+type Reply<T = ()> = Result<T, HypervisorError>;
+
+struct NoHypervisor;
 
 #[async_trait]
 impl ChangedBlocks for NoHypervisor {
-    async fn mark(
-        &self,
-        guest: RunningGuest,
-        _: Vec<String>,
-        _: String,
-        _: Option<String>,
-    ) -> Result<(), HypervisorError> {
+    async fn mark(&self, guest: RunningGuest, _: Vec<String>, _: String, _: Option<String>) -> Reply {
         self.remove(guest).await
     }
 
-    async fn changed_bytes(
-        &self,
-        _: RunningGuest,
-        _: String,
-        _: String,
-    ) -> Result<Option<u64>, HypervisorError> {
+    async fn changed_bytes(&self, _: RunningGuest, _: String, _: String) -> Reply<Option<u64>> {
         Err(HypervisorError::NoSocket)
     }
 
-    async fn copy_changes(
-        &self,
-        guest: RunningGuest,
-        _: Vec<ChangeTarget>,
-        _: String,
-    ) -> Result<(), HypervisorError> {
+    async fn copy_changes(&self, guest: RunningGuest, _: Vec<ChangeTarget>, _: String) -> Reply {
         self.remove(guest).await
     }
 
-    async fn changes_progress(
-        &self,
-        guest: RunningGuest,
-        count: usize,
-    ) -> Result<MirrorProgress, HypervisorError> {
+    async fn changes_progress(&self, guest: RunningGuest, count: usize) -> Reply<MirrorProgress> {
         self.progress(guest, count, MirrorSpeed::Full).await
     }
 }
 
 #[async_trait]
 impl LiveDisks for NoHypervisor {
-    async fn grow(&self, guest: RunningGuest, _: DiskFiles, _: u64) -> Result<(), HypervisorError> {
+    async fn grow(&self, guest: RunningGuest, _: DiskFiles, _: u64) -> Reply {
         self.remove(guest).await
     }
 
-    async fn merge(&self, guest: RunningGuest, _: DiskFiles) -> Result<MirrorProgress, HypervisorError> {
+    async fn merge(&self, guest: RunningGuest, _: DiskFiles) -> Reply<MirrorProgress> {
         self.progress(guest, 1, MirrorSpeed::Full).await
     }
 
-    async fn end_merge(&self, guest: RunningGuest, _: DiskFiles, _: InPause) -> Result<(), HypervisorError> {
+    async fn end_merge(&self, guest: RunningGuest, _: DiskFiles, _: InPause) -> Reply {
         self.remove(guest).await
     }
 }
 
 #[async_trait]
 impl Mirrors for NoHypervisor {
-    async fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> Result<(), HypervisorError> {
+    async fn start(&self, guest: RunningGuest, _: Vec<MirrorTarget>) -> Reply {
         self.remove(guest).await
     }
 
-    async fn progress(
-        &self,
-        _: RunningGuest,
-        _: usize,
-        _: MirrorSpeed,
-    ) -> Result<MirrorProgress, HypervisorError> {
+    async fn progress(&self, _: RunningGuest, _: usize, _: MirrorSpeed) -> Reply<MirrorProgress> {
         Err(HypervisorError::NoSocket)
     }
 
-    async fn seal(&self, guest: RunningGuest, _: usize, _: Option<InPause>) -> Result<(), HypervisorError> {
+    async fn seal(&self, guest: RunningGuest, _: usize, _: Option<InPause>) -> Reply {
         self.remove(guest).await
     }
 
-    async fn remove(&self, _: RunningGuest) -> Result<(), HypervisorError> {
+    async fn remove(&self, _: RunningGuest) -> Reply {
         Err(HypervisorError::NoSocket)
     }
 }
@@ -145,6 +121,16 @@ fn install() -> Job {
     job(2, 8, Step::Install { vm: vm(), kept: Some(kept) })
 }
 
+pub(super) fn copies_in(dir: &Path, guest: FakeMigrations) -> DiskCopies {
+    let programs = Programs(blixard_launcher::Launcher::with_path(Arc::new(ChildProcesses), String::new()));
+    let restic = Restic::new(programs.clone(), dir, dir.join("secrets"));
+    DiskCopies::new(DiskVolumes::new(dir), Arc::new(NoHypervisor), Arc::new(guest), programs, restic)
+}
+
+pub(super) fn write_at(path: &Path, offset: u64, bytes: &[u8]) {
+    file::open_writable(path).unwrap().write_all_at(bytes, offset).unwrap();
+}
+
 fn text_of(path: &Path) -> String {
     let mut bytes = [0; 3];
     fs::File::open(path).unwrap().read_exact_at(&mut bytes, 3 << 20).unwrap();
@@ -155,19 +141,7 @@ impl Disk {
     /// The snapshot `one` has `old`, and the volumes have `new`.
     async fn with_snapshot() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let programs =
-            Programs(blixard_launcher::Launcher::with_path(Arc::new(ChildProcesses), String::new()));
-        let restic = Restic::new(programs.clone(), dir.path(), dir.path().join("secrets"));
-        let disk = Self {
-            copies: DiskCopies::new(
-                DiskVolumes::new(dir.path()),
-                Arc::new(NoHypervisor),
-                Arc::new(FakeMigrations::default()),
-                programs,
-                restic,
-            ),
-            dir,
-        };
+        let disk = Self { copies: copies_in(dir.path(), FakeMigrations::default()), dir };
         disk.start(Creation::Reserved).await;
         disk.write("old");
         disk.copies.run(job(1, 4, capture())).await.unwrap();
@@ -181,17 +155,9 @@ impl Disk {
     }
 
     async fn start_runner(&self, made: Creation, may_have_overlay: bool) {
-        let image = |name: &str| VolumeImage {
-            name: name.parse().unwrap(),
-            image: format!("disks/{name}.img"),
-            size_mib: 4,
-            origin: ImageOrigin::Local { instance: Epoch(1), made },
-            fs_type: None,
-            label: None,
-            is_9p: false,
-            may_have_overlay,
-        };
-        self.copies.volumes.prepare(vm(), None, VOLUMES.map(image).into()).await.unwrap();
+        let image = |(name, image)| VolumeImage { may_have_overlay, ..unformatted(&name, &image, made) };
+        let images = job(1, 4, capture()).order.volumes.into_iter().map(image).collect();
+        self.copies.volumes.prepare(vm(), None, images).await.unwrap();
     }
 
     fn images(&self) -> [PathBuf; 2] {
@@ -204,12 +170,7 @@ impl Disk {
 
     fn write(&self, text: &str) {
         for path in self.images() {
-            fs::OpenOptions::new()
-                .write(true)
-                .open(path)
-                .unwrap()
-                .write_all_at(text.as_bytes(), 3 << 20)
-                .unwrap();
+            write_at(&path, 3 << 20, text.as_bytes());
         }
     }
 
@@ -229,10 +190,7 @@ async fn restore_keeps_the_replaced_images_and_their_size() {
     disk.copy_snapshot().await;
     for _ in 0..2 {
         assert_eq!(disk.copies.run(install()).await.unwrap(), PhaseResult::default());
-        assert_eq!(
-            (texts(&disk.images()), texts(&disk.snapshot("kept"))),
-            (["old"; 2].map(String::from), ["new"; 2].map(String::from))
-        );
+        assert_eq!([texts(&disk.images()), texts(&disk.snapshot("kept"))], [["old"; 2], ["new"; 2]]);
     }
     assert_eq!(fs::metadata(&disk.images()[0]).unwrap().len(), 8 << 20);
     disk.start(Creation::Created).await;
@@ -293,10 +251,8 @@ async fn export_has_only_the_blocks_with_data() {
     let disk = Disk::with_snapshot().await;
     let mut image = disk.copies.open(job(3, 4, Step::Send(Some(key("one"))))).await.unwrap();
     let extent = image.next().await.unwrap().unwrap();
-    assert_eq!(
-        (image.size(), extent.offset, extent.data.len(), &extent.data[..3]),
-        (4 << 20, 3 << 20, 4096, &b"old"[..])
-    );
+    assert_eq!((image.size(), extent.offset, extent.data.len()), (4 << 20, 3 << 20, 4096));
+    assert_eq!(&extent.data[..3], b"old");
     assert_eq!(image.next().await.unwrap(), None);
 }
 
@@ -337,10 +293,8 @@ const MANIFEST: &str = r#"{"version": 1, "operation": "7.1", "volumes": {"data":
 #[test]
 fn manifest_names_only_its_own_files() {
     let images = Manifest::parse(MANIFEST.as_bytes()).unwrap().images();
-    assert_eq!(
-        images.into_values().collect::<Vec<_>>(),
-        [Image { image: "data.img".to_owned(), size_mib: 2, instance: Epoch(0) }]
-    );
+    let expected = Image { image: "data.img".to_owned(), size_mib: 2, instance: Epoch(0) };
+    assert_eq!(images.into_values().collect::<Vec<_>>(), [expected]);
     let parse = |from, to| Manifest::parse(MANIFEST.replace(from, to).as_bytes()).unwrap_err();
     assert_matches!(parse("data.1.qcow2", "../../etc/shadow"), CopyError::Damaged { .. });
     assert_matches!(parse(r#""version": 1"#, r#""version": 3"#), CopyError::NewerBackup { version: 3 });

@@ -55,13 +55,11 @@ impl DiskCopies {
         (name, volume): (&VolumeName, &Image),
         kept: &Path,
     ) -> Result<(), CopyError> {
-        let live = self.volumes.share_path(&job.vm, name, &volume.image, volume.instance);
+        let live = self.volumes.share_path(&job.vm, name, volume);
         let preserved = self.volumes.script.layout(&live).await?.preserved;
         let source = self.open_share(kept, name, &job.order.key.to_string()).await?;
-        self.volumes
-            .script
-            .restore(Transfer { from: &source.path, to: &live, preserved: &preserved }, None)
-            .await?;
+        let transfer = Transfer { from: &source.path, to: &live, preserved: &preserved };
+        self.volumes.script.restore(transfer, None).await?;
         self.close(source).await;
         Ok(())
     }

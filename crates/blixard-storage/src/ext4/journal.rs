@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::{Ext4, ReadAt, damaged, locate, small, unsupported};
+use super::{Ext4, ReadAt, damaged, locate, to_usize, unsupported};
 
 const MAGIC: [u8; 4] = [0xc0, 0x3b, 0x39, 0x98];
 const DESCRIPTOR: u64 = 1;
@@ -35,9 +35,11 @@ pub(super) struct Copy {
 
 impl Copy {
     pub(super) fn read(&self, system: &Ext4<impl ReadAt>) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; small(system.block_bytes)];
+        let mut bytes = vec![0; to_usize(system.block_bytes)];
         system.disk.fill(&mut bytes, self.block * system.block_bytes)?;
-        if let Some(start) = bytes.first_chunk_mut().filter(|_| self.is_escaped) {
+        if self.is_escaped
+            && let Some(start) = bytes.first_chunk_mut()
+        {
             *start = MAGIC;
         }
         Ok(bytes)
@@ -66,14 +68,10 @@ pub(super) fn replay(system: &Ext4<impl ReadAt>) -> io::Result<BTreeMap<u64, Cop
             DESCRIPTOR => {
                 let mut at = 12;
                 while at + tag_bytes + bytes_if(CHECKSUMS_2 | CHECKSUMS_3, 4) <= bytes.len() {
-                    let (target, flags) = (
-                        number(&bytes, at + 8, bytes_if(WIDE, 4)) << 32 | number(&bytes, at, 4),
-                        number(&bytes, at + 6, 2),
-                    );
-                    written.insert(
-                        target,
-                        Copy { block: ring.next().ok_or_else(damaged)??, is_escaped: flags & ESCAPED != 0 },
-                    );
+                    let target = number(&bytes, at + 8, bytes_if(WIDE, 4)) << 32 | number(&bytes, at, 4);
+                    let flags = number(&bytes, at + 6, 2);
+                    let block = ring.next().ok_or_else(damaged)??;
+                    written.insert(target, Copy { block, is_escaped: flags & ESCAPED != 0 });
                     at += tag_bytes + if flags & SAME_UUID == 0 { 16 } else { 0 };
                     if flags & LAST != 0 {
                         break;
@@ -81,7 +79,7 @@ pub(super) fn replay(system: &Ext4<impl ReadAt>) -> io::Result<BTreeMap<u64, Cop
                 }
             }
             REVOCATION => {
-                let records = bytes.get(16..small(number(&bytes, 12, 4))).ok_or_else(damaged)?;
+                let records = bytes.get(16..to_usize(number(&bytes, 12, 4))).ok_or_else(damaged)?;
                 revoked.extend(records.chunks(4 + bytes_if(WIDE, 4)).map(|record| number(record, 0, 8)));
             }
             COMMIT => {

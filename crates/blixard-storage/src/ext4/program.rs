@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 
 use blixard_core::ports::files::{FilesPart, FilesSink};
 
-use super::{Ext4, damaged, small};
+use super::{Ext4, damaged, to_usize};
 use crate::copies::backup::qcow2::ReadAt;
 use crate::tree::{MESSAGE_MAX, Tree as _};
 
@@ -41,17 +41,17 @@ pub(crate) fn serve(mut socket: UnixStream, image: &dyn ReadAt, mut sink: FilesS
     while socket.read_exact(head.as_flattened_mut()).is_ok() {
         let [kind, offset, length] = head.map(u64::from_le_bytes);
         let mut bytes =
-            vec![0; Some(small(length)).filter(|length| *length <= MESSAGE_MAX).ok_or_else(damaged)?];
+            vec![0; Some(to_usize(length)).filter(|length| *length <= MESSAGE_MAX).ok_or_else(damaged)?];
         if kind == READ {
             image.fill(&mut bytes, offset).and_then(|()| socket.write_all(&bytes))?;
             continue;
         }
         socket.read_exact(&mut bytes)?;
-        if !sink(if kind == ENTRY {
-            FilesPart::Entry(serde_json::from_slice(&bytes)?)
-        } else {
-            FilesPart::Archive(bytes)
-        }) {
+        let part = match kind {
+            ENTRY => FilesPart::Entry(serde_json::from_slice(&bytes)?),
+            _ => FilesPart::Archive(bytes),
+        };
+        if !sink(part) {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
     }

@@ -33,15 +33,10 @@ fn files_match_in_each_layout() {
     for options in ["-b 4096", "-b 1024 -O ^64bit", "-b 1024 -g 1024 -N 768 -O meta_bg,^resize_inode"] {
         // The allocated blocks still have the disk's old contents.
         let (dir, system) = make(options, "fallocate holes 0 3");
-        for path in (1..=600)
-            .step_by(7)
-            .map(|number| format!("near/{number}"))
-            .chain(["holes", "text"].map(str::to_owned))
-        {
-            assert!(
-                read(&system, &path).unwrap() == fs::read(dir.path().join("tree").join(&path)).unwrap(),
-                "{options} {path}"
-            );
+        let linked = (1..=600).step_by(7).map(|number| format!("near/{number}"));
+        for path in linked.chain(["holes", "text"].map(str::to_owned)) {
+            let expected = fs::read(dir.path().join("tree").join(&path)).unwrap();
+            assert!(read(&system, &path).unwrap() == expected, "{options} {path}");
         }
     }
 }

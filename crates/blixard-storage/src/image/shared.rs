@@ -12,6 +12,7 @@ use rustix::fs::{CWD, Mode, OFlags, Uid, fchown, openat, readlinkat, symlinkat};
 use rustix::io::Errno;
 
 use super::{Owner, VmDir, unlink};
+use crate::disk::disk_error;
 
 const LENT: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 
@@ -23,15 +24,10 @@ impl VmDir {
         path: &str,
         owner: Option<Owner>,
     ) -> Result<(), VolumeError> {
-        let not_there = || VolumeError::NotThere { volume: wanted.name.clone(), path: path.to_owned() };
         if !Path::new(path).exists() || wanted.backing().is_in_place() && wanted.image != path {
-            return Err(not_there());
+            return Err(VolumeError::NotThere { volume: wanted.name.clone(), path: path.to_owned() });
         }
-        lend(path, owner, may_run).map_err(|cause| VolumeError::Disk {
-            action: "change the owner of",
-            path: path.to_owned(),
-            cause,
-        })?;
+        lend(path, owner, may_run).map_err(disk_error("change the owner of", path.as_ref()))?;
         if wanted.backing().is_in_place() {
             return Ok(());
         }
@@ -45,15 +41,12 @@ impl VmDir {
         path: &str,
         owner: Option<Owner>,
     ) -> Result<(), VolumeError> {
-        let (dir, name) = self.make_place(image, owner)?;
+        let (dir, name) = self.make_parent(image, owner)?;
         match readlinkat(&dir, name, Vec::new()) {
             Ok(target) if target.to_bytes() == path.as_bytes() => return Ok(()),
             Ok(_) => unlink(&dir, name).map_err(self.refused("remove", image))?,
             Err(Errno::NOENT) => {}
-            Err(_) => {
-                let (volume, image) = (volume.clone(), image.to_owned());
-                return Err(VolumeError::Foreign { volume, image });
-            }
+            Err(_) => return Err(VolumeError::Foreign { volume: volume.clone(), image: image.to_owned() }),
         }
         symlinkat(path, &dir, name).map_err(self.refused("link", image))
     }

@@ -61,10 +61,8 @@ impl AttributeReader {
     fn names(&mut self, path: &Path) -> Vec<Vec<u8>> {
         let length = rustix::fs::llistxattr(path, self.0.as_mut_slice()).unwrap_or_default();
         let names = self.0.get(..length).unwrap_or_default().split(|byte| *byte == 0);
-        names
-            .filter(|name| name.starts_with(ACL_PREFIX) || name.starts_with(USER_PREFIX))
-            .map(<[u8]>::to_vec)
-            .collect()
+        let kept = names.filter(|name| name.starts_with(ACL_PREFIX) || name.starts_with(USER_PREFIX));
+        kept.map(<[u8]>::to_vec).collect()
     }
 
     /// The kinds that a file has, and the bytes of its `user.*` attributes.
@@ -84,12 +82,8 @@ impl AttributeReader {
         for name in self.names(path).iter().filter(|name| name.starts_with(USER_PREFIX)) {
             let name = OsStr::from_bytes(name);
             let length = rustix::fs::lgetxattr(path, name, self.0.as_mut_slice())?;
-            rustix::fs::fsetxattr(
-                &probe,
-                name,
-                self.0.get(..length).unwrap_or_default(),
-                XattrFlags::empty(),
-            )?;
+            let value = self.0.get(..length).unwrap_or_default();
+            rustix::fs::fsetxattr(&probe, name, value, XattrFlags::empty())?;
         }
         Ok(())
     }

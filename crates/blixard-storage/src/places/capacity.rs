@@ -76,10 +76,9 @@ impl Room {
             let needed_mib = (needed.bytes > 0).then(|| needed.bytes.div_ceil(1 << 20));
             return Err(CopyError::NoSpace { path, reserve_mib, needed_mib });
         }
+        let needed = needed.inodes.saturating_add(RESERVE_INODES);
         match self.free_inodes {
-            Some(free) if free < needed.inodes.saturating_add(RESERVE_INODES) => {
-                Err(CopyError::NoInodes { path, needed: needed.inodes.saturating_add(RESERVE_INODES), free })
-            }
+            Some(free) if free < needed => Err(CopyError::NoInodes { path, needed, free }),
             _ => Ok(()),
         }
     }

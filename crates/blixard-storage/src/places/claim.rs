@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::fingerprint::Fingerprint;
 use super::mounts::MountTable;
 use super::survey::{Survey, identify};
-use super::{ListedPaths, PLACES, of_volume, place_file, refused};
+use super::{ListedPaths, PLACES, place_file, refused, to_volume_error};
 use crate::DiskVolumes;
-use crate::disk::{failed, make_dir, read_json, write_json};
+use crate::disk::{disk_error, make_dir, read_json, write_json};
 
 /// What was at an absolute path at its last use. Release 0.3.0 reads and writes only the first two keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,9 +34,8 @@ pub(crate) enum Purpose {
     Create,
     /// A start or a copy of a volume that has data.
     Use,
-    Restore {
-        had_data: bool,
-    },
+    /// `had_data` is false if the volume has nothing at the path that could be lost.
+    Restore { had_data: bool },
 }
 
 impl Place {
@@ -81,11 +80,8 @@ impl ListedPaths {
         let is_listed = if backing.is_directory() {
             self.written.contains(backing.path())
         } else {
-            survey
-                .others
-                .iter()
-                .take(self.images.len())
-                .any(|above| Path::new(&survey.real).starts_with(above))
+            let mut image_directories = survey.others.iter().take(self.images.len());
+            image_directories.any(|above| Path::new(&survey.real).starts_with(above))
         };
         if is_listed {
             return Ok(());
@@ -136,11 +132,8 @@ impl DiskVolumes {
             return Ok(());
         }
         let dir = self.state_dir.join(PLACES);
-        make_dir(&dir, &dir)
-            .and_then(|()| {
-                write_json(&place_file(&self.state_dir, image), place).map_err(failed("write to", &dir))
-            })
-            .map_err(of_volume)
+        make_dir(&dir, &dir).map_err(to_volume_error)?;
+        write_json(&place_file(&self.state_dir, image), place).map_err(disk_error("write to", &dir))
     }
 
     pub(super) async fn survey(&self, image: &str) -> Result<Survey, VolumeError> {
@@ -187,13 +180,10 @@ impl DiskVolumes {
         let backing = Backing::decode(image);
         let survey = self.survey(image).await?;
         let recorded = self.place(image);
-        let loss = match purpose {
-            Purpose::Create | Purpose::Restore { had_data: false } => {
-                survey.is_locked.then_some(Loss::Locked)
-            }
-            Purpose::Use | Purpose::Restore { had_data: true } => {
-                recorded.as_ref().and_then(|place| place.loss(&survey))
-            }
+        let loss = if matches!(purpose, Purpose::Use | Purpose::Restore { had_data: true }) {
+            recorded.as_ref().and_then(|place| place.loss(&survey))
+        } else {
+            survey.is_locked.then_some(Loss::Locked)
         };
         let is_restore = matches!(purpose, Purpose::Restore { .. });
         let is_recognized = loss.is_none();
@@ -207,10 +197,8 @@ impl DiskVolumes {
         if !backing.is_directory() && Path::new(&survey.real).parent().and_then(identify) != survey.directory
         {
             let remedy = "run `systemctl restart blixardd` on its host";
-            return Err(refused(
-                image,
-                format!("the daemon still has an earlier directory mounted there; {remedy}"),
-            ));
+            let reason = format!("the daemon still has an earlier directory mounted there; {remedy}");
+            return Err(refused(image, reason));
         }
         let written = survey.others.iter().skip(self.listed.images.len());
         let neighbours = self.neighbours((&volume, image), &self.placed_volumes(), written);

@@ -19,38 +19,25 @@ use super::survey;
 pub(super) const FROM: &str = "from";
 pub(super) const TO: &str = "to";
 
+/// The first three run unconfined.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// This and the next two run unconfined.
-    Survey {
-        path: PathBuf,
-        is_share: bool,
-        others: Vec<String>,
-    },
-    Layout {
-        path: PathBuf,
-        finds_subvolumes: bool,
-    },
-    CanClone {
-        path: PathBuf,
-    },
-    /// For this and the next, standard input may be a file for notes.
-    CheckRestore {
-        preserved: BTreeSet<String>,
-    },
-    PrepareRestore {
-        preserved: BTreeSet<String>,
-    },
-    CheckPaths {
-        preserved: BTreeSet<String>,
-    },
+    /// What is at a path.
+    Survey { path: PathBuf, is_share: bool, others: Vec<String> },
+    /// How a directory can be copied.
+    Layout { path: PathBuf, finds_subvolumes: bool },
+    /// Whether a directory has reflinks.
+    CanClone { path: PathBuf },
+    /// Estimates a restore. Standard input may be a file that receives notes.
+    CheckRestore { preserved: BTreeSet<String> },
+    /// Does the part of a restore that precedes rsync. Standard input may be the notes of the check.
+    PrepareRestore { preserved: BTreeSet<String> },
+    /// Finds a path that cannot be copied.
+    CheckPaths { preserved: BTreeSet<String> },
+    /// Prepares a writable snapshot for restic.
     Seed,
-    Give {
-        user: u32,
-        group: u32,
-        others: OtherOwners,
-        preserved: BTreeSet<String>,
-    },
+    /// Changes the owner of a share's files.
+    Give { user: u32, group: u32, others: OtherOwners, preserved: BTreeSet<String> },
 }
 
 fn respond<T: Serialize, E: ToString>(result: Result<T, E>) -> io::Result<()> {
@@ -73,7 +60,7 @@ pub fn inspect_files(request: &str) -> io::Result<()> {
         Request::CheckPaths { preserved } => respond(list(Path::new(FROM), preserved).map(drop)),
         Request::Seed => respond(restore::seed(Path::new(TO))),
         Request::Give { user, group, others, preserved } => {
-            respond(owners::give(Path::new(TO), (*user, *group), *others, preserved))
+            respond(owners::chown(Path::new(TO), (*user, *group), *others, preserved))
         }
     }
 }

@@ -86,12 +86,8 @@ pub(super) fn below(root: &Path, path: &[u8]) -> PathBuf {
 }
 
 fn status(path: &Path) -> io::Result<Statx> {
-    Ok(rustix::fs::statx(
-        CWD,
-        path,
-        AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT,
-        StatxFlags::BASIC_STATS,
-    )?)
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
+    Ok(rustix::fs::statx(CWD, path, flags, StatxFlags::BASIC_STATS)?)
 }
 
 pub(super) fn is_locked(path: &Path) -> bool {
@@ -158,10 +154,8 @@ pub(super) fn list(root: &Path, preserved: &BTreeSet<String>) -> Result<Listing,
                 && item.inode != PLACEHOLDER_INODE
                 && (found.stx_dev_major, found.stx_dev_minor) != (top.stx_dev_major, top.stx_dev_minor);
             if is_subvolume || found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
-                return Err(FileError::new(
-                    &path,
-                    "is another file system or subvolume; move it out of the share",
-                ));
+                let problem = "is another file system or subvolume; move it out of the share";
+                return Err(FileError::new(&path, problem));
             }
             if item.kind == Kind::Directory {
                 pending.push(path.clone());

@@ -32,6 +32,7 @@ fn unescape(field: &str) -> String {
 
 impl Mounted {
     fn parse(line: &str) -> Option<Self> {
+        let subvolume = |option: &str| option.strip_prefix("subvol=").map(unescape);
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ');
         let mut file_system = file_system.split(' ');
@@ -43,11 +44,7 @@ impl Mounted {
             point: unescape(mount.next()?),
             kind: file_system.next()?.to_owned(),
             source: file_system.next()?.to_owned(),
-            subvolume: file_system
-                .next()?
-                .split(',')
-                .find_map(|key| key.strip_prefix("subvol="))
-                .map(unescape),
+            subvolume: file_system.next()?.split(',').find_map(subvolume),
         })
     }
 
@@ -79,11 +76,8 @@ impl MountTable {
         let is_child = |child: &Mounted, parent: &Mounted| child.parent == parent.id && child.id != parent.id;
         let root = on_the_way.iter().find(|mount| !on_the_way.iter().any(|other| is_child(mount, other)));
         let first_child = |parent: &&Mounted| {
-            on_the_way
-                .iter()
-                .copied()
-                .filter(|mount| is_child(mount, parent))
-                .min_by_key(|mount| mount.point.len())
+            let children = on_the_way.iter().copied().filter(|mount| is_child(mount, parent));
+            children.min_by_key(|mount| mount.point.len())
         };
         std::iter::successors(root.copied(), first_child).take(on_the_way.len()).last()
     }

@@ -23,7 +23,7 @@ pub(crate) enum OtherOwners {
     Keep,
 }
 
-pub(super) fn give(
+pub(super) fn chown(
     share: &Path,
     (user, group): (u32, u32),
     others: OtherOwners,
@@ -34,14 +34,12 @@ pub(super) fn give(
     if others == OtherOwners::Refuse
         && let Some((path, item)) = listing.iter().find(|(_, item)| !is_account(item.owner))
     {
-        return Err(FileError::new(
-            path,
-            format!(
-                "belongs to user {}, and 9p would give every file to the VM's account; set `protocol = \"virtiofs\"`, or \
-                 run `chown -hR {user}:{group}` on the share to discard the owners",
-                item.owner
-            ),
-        ));
+        let problem = format!(
+            "belongs to user {}, and 9p would give every file to the VM's account; set `protocol = \"virtiofs\"`, or \
+             run `chown -hR {user}:{group}` on the share to discard the owners",
+            item.owner
+        );
+        return Err(FileError::new(path, problem));
     }
     let top = share.symlink_metadata().map_err(FileError::of("read", b""))?.uid();
     // The top comes last, because its owner shows that the work is done.
@@ -70,7 +68,7 @@ mod tests {
             path
         });
         let owners = |others| {
-            let result = give(dir.path(), (account, account), others, &BTreeSet::new());
+            let result = chown(dir.path(), (account, account), others, &BTreeSet::new());
             (result.is_ok(), files.each_ref().map(|path| path.metadata().unwrap().uid()))
         };
         assert_eq!(owners(OtherOwners::Refuse), (false, [earlier, 71]));

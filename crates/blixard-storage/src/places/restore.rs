@@ -20,6 +20,7 @@ use self::plan::{Action, LARGE_BYTES, Plan, plan};
 use super::attributes::{AttributeReader, Attributes};
 use super::capacity::{Amount, clone_file, has_reflinks, unnamed_file};
 use super::listing::{FileError, Item, Kind, Listing, below, is_locked, list};
+use crate::disk::ignore_missing;
 
 /// What making one directory equal to another would do to its file system.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -58,11 +59,9 @@ impl Restore<'_> {
         if let Some(file) = notes {
             let mut writer = BufWriter::new(file);
             // Without the notes, the files are compared again.
-            drop(
-                serde_json::to_writer(&mut writer, &comparison.equal)
-                    .map_err(io::Error::from)
-                    .and_then(|()| writer.flush()),
-            );
+            if serde_json::to_writer(&mut writer, &comparison.equal).is_ok() {
+                drop(writer.flush());
+            }
         }
         Ok(Estimate {
             written: plan.written(self.can_clone(&plan)),
@@ -77,19 +76,16 @@ impl Restore<'_> {
         for path in [b"".as_slice()].into_iter().chain(source.keys().map(Vec::as_slice)) {
             let (attributes, bytes) = reader.of(&below(self.source, path));
             if let Some(kind) = attributes.lacking_in(supported) {
-                return Err(FileError::new(
-                    path,
-                    format!("has {kind}, which this file system lacks; turn them on"),
-                ));
+                let problem = format!("has {kind}, which this file system lacks; turn them on");
+                return Err(FileError::new(path, problem));
             }
             largest = largest.max((bytes, path));
         }
         let (bytes, path) = largest;
         reader.try_in(&below(self.source, path), self.share).map_err(|cause| {
-            FileError::new(
-                path,
-                format!("has {bytes} bytes of attributes, which this file system cannot store: {cause}"),
-            )
+            let problem =
+                format!("has {bytes} bytes of attributes, which this file system cannot store: {cause}");
+            FileError::new(path, problem)
         })
     }
 
@@ -138,8 +134,7 @@ impl Restore<'_> {
         let target = below(self.share, path);
         // No link is on the way, because the plan has deleted whatever is no directory there.
         DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(self.share))?;
-        fs::remove_file(&target)
-            .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+        ignore_missing(fs::remove_file(&target))?;
         let clone = File::options().write(true).create_new(true).mode(0o600).open(&target)?;
         match clone_file(&compare::open(&below(self.source, path))?, &clone) {
             Ok(()) => set_modified(&target, wanted.modified),
@@ -170,8 +165,8 @@ pub(super) fn seed(snapshot: &Path) -> Result<(), FileError> {
         listing.iter().filter(|(_, item)| item.kind != Kind::Directory && item.links > 1).collect();
     linked.sort_by_key(|(path, _)| below(Path::new(""), path));
     let mut seen = BTreeSet::new();
-    let further = linked.into_iter().filter(|(_, item)| !seen.insert(item.inode));
-    further.into_iter().try_for_each(|(path, _)| {
+    let mut further = linked.into_iter().filter(|(_, item)| !seen.insert(item.inode));
+    further.try_for_each(|(path, _)| {
         fs::remove_file(below(snapshot, path)).map_err(FileError::of("deleted", path))
     })
 }

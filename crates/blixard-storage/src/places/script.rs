@@ -20,6 +20,8 @@ use super::survey::{Layout, Survey};
 use crate::image::Owner;
 use crate::program::{Program, Programs};
 
+type Result<T, E = VolumeError> = std::result::Result<T, E>;
+
 const BASH: Program = Program { name: "bash", package: "bash" };
 const RSYNC: Program = Program { name: "rsync", package: "rsync" };
 const HELPER: Program = Program { name: "blixardd", package: "blixard" };
@@ -67,22 +69,16 @@ fn with_host_paths(message: &str, mounts: &[Mount]) -> String {
 }
 
 impl Script {
-    fn programs(&self, path: &str) -> Result<&Programs, VolumeError> {
+    fn programs(&self, path: &str) -> Result<&Programs> {
         self.programs.as_ref().ok_or_else(|| refused(path, "this host lists no paths"))
     }
 
-    fn find(&self, program: Program, path: &str) -> Result<String, VolumeError> {
+    fn find(&self, program: Program, path: &str) -> Result<String> {
         self.programs(path)?.find(program).map_err(|error| refused(path, error.to_string()))
     }
 
     /// Returns its output. An error names `path`.
-    async fn run(
-        &self,
-        program: Program,
-        argv: &[&str],
-        path: &str,
-        access: Access,
-    ) -> Result<Vec<u8>, VolumeError> {
+    async fn run(&self, program: Program, argv: &[&str], path: &str, access: Access) -> Result<Vec<u8>> {
         let programs = self.programs(path)?;
         let mounts = access.mounts.clone();
         let command = programs.command("share", argv.iter().map(ToString::to_string).collect(), access);
@@ -100,7 +96,7 @@ impl Script {
     }
 
     /// Returns the lines of its output.
-    async fn shell(&self, words: &[&str], path: &str, access: Access) -> Result<Vec<String>, VolumeError> {
+    async fn shell(&self, words: &[&str], path: &str, access: Access) -> Result<Vec<String>> {
         let bash = self.find(BASH, path)?;
         // With a socket as its input, bash would read its start-up files.
         let argv = [&[&bash, "--norc", "-c", include_str!("host.sh"), "bash"], words].concat();
@@ -108,12 +104,7 @@ impl Script {
         Ok(String::from_utf8_lossy(&output).lines().map(str::to_owned).collect())
     }
 
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        request: &Request,
-        path: &Path,
-        access: Access,
-    ) -> Result<T, VolumeError> {
+    async fn call<T: DeserializeOwned>(&self, request: &Request, path: &Path, access: Access) -> Result<T> {
         let path = &path.to_string_lossy();
         let invalid =
             |error: serde_json::Error| refused(path, format!("{error}; restart blixardd if it was upgraded"));
@@ -123,62 +114,51 @@ impl Script {
         result.map_err(|reason| refused(path, blixard_model::text::one_line(&reason)))
     }
 
-    pub(crate) async fn survey(
-        &self,
-        backing: Backing<'_>,
-        others: Vec<String>,
-    ) -> Result<Survey, VolumeError> {
+    pub(crate) async fn survey(&self, backing: Backing<'_>, others: Vec<String>) -> Result<Survey> {
         let path = Path::new(backing.path());
         let request = Request::Survey { path: path.to_owned(), is_share: backing.is_directory(), others };
-        self.ask(&request, path, unconfined(None)).await
+        self.call(&request, path, unconfined(None)).await
     }
 
     /// The layout without the subvolumes inside the directory.
-    pub(crate) async fn file_system(&self, path: &Path) -> Result<Layout, VolumeError> {
-        self.ask(&Request::Layout { path: path.to_owned(), finds_subvolumes: false }, path, unconfined(None))
-            .await
+    pub(crate) async fn file_system(&self, path: &Path) -> Result<Layout> {
+        let request = Request::Layout { path: path.to_owned(), finds_subvolumes: false };
+        self.call(&request, path, unconfined(None)).await
     }
 
     /// Fails if a copy of the share would omit a part of it.
-    pub(crate) async fn layout(&self, share: &Path) -> Result<Layout, VolumeError> {
+    pub(crate) async fn layout(&self, share: &Path) -> Result<Layout> {
         let request = Request::Layout { path: share.to_owned(), finds_subvolumes: true };
-        let layout: Layout = self.ask(&request, share, unconfined(None)).await?;
+        let layout: Layout = self.call(&request, share, unconfined(None)).await?;
         check_nested(share, &layout).map(|()| layout)
     }
 
-    pub(crate) async fn can_clone_in(&self, path: &Path) -> Result<bool, VolumeError> {
-        self.ask(&Request::CanClone { path: path.to_owned() }, path, unconfined(None)).await
+    pub(crate) async fn can_clone_in(&self, path: &Path) -> Result<bool> {
+        self.call(&Request::CanClone { path: path.to_owned() }, path, unconfined(None)).await
     }
 
     /// Finds what would keep [`Self::restore`] or [`Self::copy`] from finishing. `notes` saves the former some reading.
-    pub(crate) async fn check(
-        &self,
-        transfer: Transfer<'_>,
-        notes: Option<File>,
-    ) -> Result<Estimate, VolumeError> {
+    pub(crate) async fn check(&self, transfer: Transfer<'_>, notes: Option<File>) -> Result<Estimate> {
         self.find(RSYNC, &transfer.to.to_string_lossy())?;
         let request = Request::CheckRestore { preserved: transfer.preserved.clone() };
-        self.ask(&request, transfer.to, confined(Some(transfer.from), transfer.to, notes)).await
+        self.call(&request, transfer.to, confined(Some(transfer.from), transfer.to, notes)).await
     }
 
-    pub(crate) async fn restore(
-        &self,
-        transfer: Transfer<'_>,
-        notes: Option<File>,
-    ) -> Result<(), VolumeError> {
+    pub(crate) async fn restore(&self, transfer: Transfer<'_>, notes: Option<File>) -> Result<()> {
         self.find(RSYNC, &transfer.to.to_string_lossy())?;
         let request = Request::PrepareRestore { preserved: transfer.preserved.clone() };
-        self.ask::<()>(&request, transfer.to, confined(Some(transfer.from), transfer.to, notes)).await?;
+        self.call::<()>(&request, transfer.to, confined(Some(transfer.from), transfer.to, notes)).await?;
         self.transfer("update", transfer, transfer.to).await
     }
 
     /// The target must be empty.
-    pub(crate) async fn copy(&self, transfer: Transfer<'_>) -> Result<(), VolumeError> {
+    pub(crate) async fn copy(&self, transfer: Transfer<'_>) -> Result<()> {
         let copied = self.transfer("copy", transfer, transfer.from).await;
         if copied.is_err() {
             // rsync's message is hard to read if a path is too long.
             let request = Request::CheckPaths { preserved: transfer.preserved.clone() };
-            self.ask::<()>(&request, transfer.from, confined(Some(transfer.from), transfer.to, None)).await?;
+            self.call::<()>(&request, transfer.from, confined(Some(transfer.from), transfer.to, None))
+                .await?;
         }
         copied
     }
@@ -189,13 +169,13 @@ impl Script {
         function: &str,
         Transfer { from, to, preserved }: Transfer<'_>,
         share: &Path,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<()> {
         let excluded: Vec<String> = preserved.iter().map(|name| format!("--exclude=/{name}")).collect();
         let words: Vec<&str> = [function].into_iter().chain(excluded.iter().map(String::as_str)).collect();
         self.shell(&words, &share.to_string_lossy(), confined(Some(from), to, None)).await.map(drop)
     }
 
-    pub(crate) async fn measure(&self, share: &Path) -> Result<ShareSize, VolumeError> {
+    pub(crate) async fn measure(&self, share: &Path) -> Result<ShareSize> {
         let path = share.to_string_lossy();
         let printed = self.shell(&["measure"], &path, confined(None, share, None)).await?;
         let numbers: Vec<u64> = printed.iter().filter_map(|line| line.parse().ok()).collect();
@@ -205,48 +185,39 @@ impl Script {
         }
     }
 
-    pub(crate) async fn seed(&self, snapshot: &Path) -> Result<(), VolumeError> {
-        self.ask(&Request::Seed, snapshot, confined(None, snapshot, None)).await
+    pub(crate) async fn seed(&self, snapshot: &Path) -> Result<()> {
+        self.call(&Request::Seed, snapshot, confined(None, snapshot, None)).await
     }
 
-    pub(super) async fn give(
-        &self,
-        share: &Path,
-        owner: Owner,
-        others: OtherOwners,
-    ) -> Result<(), VolumeError> {
+    pub(super) async fn chown(&self, share: &Path, owner: Owner, others: OtherOwners) -> Result<()> {
         let preserved = self.layout(share).await?.preserved;
         let request = Request::Give { user: owner.user, group: owner.group, others, preserved };
-        self.ask(&request, share, confined(None, share, None)).await
+        self.call(&request, share, confined(None, share, None)).await
     }
 
-    pub(crate) async fn on_host(&self, words: &[&str]) -> Result<Vec<String>, VolumeError> {
+    pub(crate) async fn on_host(&self, words: &[&str]) -> Result<Vec<String>> {
         self.with_input(words, None).await
     }
 
-    pub(crate) async fn with_input(
-        &self,
-        words: &[&str],
-        input: Option<OwnedFd>,
-    ) -> Result<Vec<String>, VolumeError> {
+    pub(crate) async fn with_input(&self, words: &[&str], input: Option<OwnedFd>) -> Result<Vec<String>> {
         self.shell(words, words.get(1).unwrap_or(&""), unconfined(input)).await
     }
 
-    pub(crate) async fn on_path(&self, function: &str, path: &Path) -> Result<Vec<String>, VolumeError> {
+    pub(crate) async fn on_path(&self, function: &str, path: &Path) -> Result<Vec<String>> {
         self.on_host(&[function, &path.to_string_lossy()]).await
     }
 
     /// A guest can nest directories deeply enough to overflow the stack of `remove_dir_all`.
-    pub(crate) async fn remove(&self, path: &Path) -> Result<(), VolumeError> {
+    pub(crate) async fn remove(&self, path: &Path) -> Result<()> {
         if path.exists() { self.on_path("remove", path).await.map(drop) } else { Ok(()) }
     }
 
-    pub(super) async fn extract(&self, archive: File, to: &Path) -> Result<(), VolumeError> {
+    pub(super) async fn extract(&self, archive: File, to: &Path) -> Result<()> {
         self.shell(&["extract"], &to.to_string_lossy(), confined(None, to, Some(archive))).await.map(drop)
     }
 }
 
-pub(super) fn check_nested(share: &Path, layout: &Layout) -> Result<(), VolumeError> {
+pub(super) fn check_nested(share: &Path, layout: &Layout) -> Result<()> {
     layout.nested.as_ref().map_or(Ok(()), |nested| {
         let nested = blixard_model::text::one_line(nested);
         let reason = format!("it contains the file system or subvolume {nested}, which a snapshot would omit; move that out of it");

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, io};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
@@ -128,14 +128,8 @@ pub(crate) fn has_data(path: &Path) -> bool {
 
 fn is_locked(directory: &Path) -> bool {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let is_encrypted = rustix::fs::statx(
-        rustix::fs::CWD,
-        directory,
-        rustix::fs::AtFlags::empty(),
-        rustix::fs::StatxFlags::empty(),
-    )
-    .is_ok_and(|found| found.stx_attributes.contains(rustix::fs::StatxAttributes::ENCRYPTED));
-    is_encrypted
+    let status = rustix::fs::statx(CWD, directory, AtFlags::empty(), StatxFlags::empty());
+    status.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::ENCRYPTED))
         && rustix::fs::open(directory, flags, Mode::empty()).is_err_and(|error| error == Errno::NOKEY)
 }
 

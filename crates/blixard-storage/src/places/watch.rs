@@ -16,7 +16,7 @@ use blixard_model::{Backing, VmId, VolumeId, VolumeName, chain};
 use super::mounts::MountTable;
 use super::script::check_nested;
 use super::survey::has_data;
-use super::{PLACES, SHARES, data_path, refused};
+use super::{PLACES, data_path, refused};
 use crate::DiskVolumes;
 use crate::import::import_name;
 use crate::register::{Entry, Register};
@@ -57,7 +57,7 @@ impl DiskVolumes {
             };
             return self.with_vm_lock(&vm, adopt).await;
         }
-        let _alone = self.claiming.lock().await;
+        let _claiming = self.claiming.lock().await;
         let Some(place) = self.place(image).filter(|place| place.fingerprint.is_none()) else {
             return Ok(());
         };
@@ -82,7 +82,7 @@ impl DiskVolumes {
             };
             return self.with_vm_lock(&vm, accept).await;
         }
-        let _alone = self.claiming.lock().await;
+        let _claiming = self.claiming.lock().await;
         let survey = self.survey(&entry.image).await?;
         match self.place(&entry.image).and_then(|place| place.loss(&survey)) {
             None => Ok(false),
@@ -116,11 +116,7 @@ impl DiskVolumes {
 
     async fn check_live_copy(&self, image: &str) -> Result<(), CopyError> {
         let backing = Backing::decode(image);
-        let path = match backing {
-            _ if backing.is_in_place() => backing.path().into(),
-            _ if backing.is_directory() => self.state_dir.join(SHARES),
-            _ => self.state_dir.join("vms"),
-        };
+        let path = self.file_system_path(backing);
         let layout = self.script.file_system(&path).await?;
         let shown = backing.path().to_owned();
         if backing.is_directory() {
@@ -137,9 +133,7 @@ impl DiskVolumes {
         }
         Err(CopyError::NotClonable { path: shown })
     }
-}
 
-impl DiskVolumes {
     /// The space that the shares in the state directory took when they were last measured.
     pub fn shares_mib(&self) -> u64 {
         let shares =
@@ -152,9 +146,8 @@ impl DiskVolumes {
 impl Places for DiskVolumes {
     async fn adopt(&self) {
         let volumes = self.clone();
-        for (volume, image) in
-            tokio::task::spawn_blocking(move || volumes.local_volumes()).await.unwrap_or_default()
-        {
+        let local = tokio::task::spawn_blocking(move || volumes.local_volumes()).await;
+        for (volume, image) in local.unwrap_or_default() {
             if let Err(error) = self.adopt_released(volume.clone(), &image.image).await {
                 tracing::warn!(%volume, error = chain(&error), "cannot record where a volume's data is");
             }
@@ -175,17 +168,17 @@ impl Places for DiskVolumes {
 
     async fn usage(&self) -> Vec<PlaceUsage> {
         // The thread keeps the lock, so a hung file server blocks only one.
-        let alone = Arc::clone(&self.measuring).lock_owned().await;
+        let measuring = Arc::clone(&self.measuring).lock_owned().await;
         let volumes = self.clone();
         let measure = move || {
-            let _alone = alone;
+            let _measuring = measuring;
             volumes.usage_now()
         };
         tokio::task::spawn_blocking(measure).await.unwrap_or_default()
     }
 
     async fn measure(&self, volume: VolumeId, share: Image) -> Result<ShareSize, VolumeError> {
-        let path = self.share_path(&volume.vm, &volume.name, &share.image, share.instance);
+        let path = self.share_path(&volume.vm, &volume.name, &share);
         let size = self.script.measure(&path).await?;
         if share.backing().is_managed_directory() {
             let VolumeId { vm, name } = volume.clone();

@@ -11,8 +11,8 @@ use blixard_core::ports::volumes::VolumeError;
 use blixard_model::VolumeName;
 use serde::{Deserialize, Serialize};
 
-use super::{Register, refused};
-use crate::disk::{read_json, write_json};
+use super::Register;
+use crate::disk::{disk_error, read_json, write_json};
 use crate::places::Fingerprint;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,17 +51,13 @@ impl Register {
     }
 
     fn write_origin(&self, name: &VolumeName, origin: &Origin) -> Result<(), VolumeError> {
-        write_json(&self.origin_file(name), origin).map_err(refused("write to", &self.dir))
+        write_json(&self.origin_file(name), origin).map_err(disk_error("write to", &self.dir))
     }
 
     /// Keeps the record in force until other data is installed or accepted.
     pub(crate) fn record_replacement(&self, name: &VolumeName) -> Result<(), VolumeError> {
-        match self.origin(name) {
-            Some(origin) if !origin.was_replaced => {
-                self.write_origin(name, &Origin { was_replaced: true, ..origin })
-            }
-            _ => Ok(()),
-        }
+        let Some(origin) = self.origin(name).filter(|origin| !origin.was_replaced) else { return Ok(()) };
+        self.write_origin(name, &Origin { was_replaced: true, ..origin })
     }
 
     /// Gives a renamed volume the record that it has in `earlier` under its old name.

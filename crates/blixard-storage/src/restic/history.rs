@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::str::FromStr;
 use std::time::Duration;
 
 use blixard_core::data::backups::{self, ListedBackup};
@@ -50,16 +51,19 @@ impl Listed {
     }
 
     fn sequence(&self) -> u64 {
-        let tagged = self.tags.iter().find_map(|tag| tag.strip_prefix(SEQUENCE)?.parse().ok());
-        tagged.unwrap_or(self.taken().0)
+        self.tag(SEQUENCE).unwrap_or(self.taken().0)
+    }
+
+    /// The first valid value after this prefix.
+    fn tag<T: FromStr>(&self, prefix: &str) -> Option<T> {
+        self.tags.iter().find_map(|tag| tag.strip_prefix(prefix)?.parse().ok())
     }
 
     /// Whether restic has read a placeholder, or has left a file out.
     fn is_incomplete(&self) -> bool {
-        let differs = |prefix, found: u64| {
-            self.tags
-                .iter()
-                .any(|tag| tag.strip_prefix(prefix).is_some_and(|count| count.parse() != Ok(found)))
+        let differs = |prefix: &str, found: u64| {
+            let mut counts = self.tags.iter().filter_map(|tag| tag.strip_prefix(prefix));
+            counts.any(|count| count.parse() != Ok(found))
         };
         self.summary.backup_start.is_some()
             && (differs("reused:", self.summary.files_unmodified)
@@ -79,14 +83,9 @@ pub(super) fn tags(upload: &Upload, proof: String, previous: u64) -> String {
     let data = upload.history.identities.iter().map(|(volume, id)| format!("data:{volume}={id}"));
     let pin = upload.history.is_pinned.then(|| PINNED.to_owned());
     let recovery = upload.history.recovery.map(|number| format!("recovery:{number}"));
-    [cluster_tag(upload), proof]
-        .into_iter()
-        .chain(data)
-        .chain(pin)
-        .chain(recovery)
-        .chain(sequence)
-        .collect::<Vec<_>>()
-        .join(",")
+    let tags =
+        [cluster_tag(upload), proof].into_iter().chain(data).chain(pin).chain(recovery).chain(sequence);
+    tags.collect::<Vec<_>>().join(",")
 }
 
 fn parse<T: DeserializeOwned + Default>(output: &[u8]) -> Result<T, CopyError> {
@@ -105,15 +104,15 @@ fn backups_of(mut listed: Vec<Listed>) -> Vec<ListedBackup> {
     let backup = |listed: Listed| ListedBackup {
         taken: listed.taken(),
         sequence: listed.sequence(),
+        cluster: listed.tag("cluster:"),
+        recovery: listed.tag("recovery:"),
         first_id: listed.original,
         id: listed.id,
         added_bytes: listed.summary.data_added_packed,
         vm: listed.hostname.parse().ok(),
-        cluster: listed.tags.iter().find_map(|tag| tag.strip_prefix("cluster:")?.parse().ok()),
         identities: listed.tags.iter().filter_map(identity).collect(),
         has_secrets: listed.tags.iter().any(|tag| tag == HAS_SECRETS),
         is_pinned: listed.tags.iter().any(|tag| tag == PINNED),
-        recovery: listed.tags.iter().find_map(|tag| tag.strip_prefix("recovery:")?.parse().ok()),
     };
     listed.into_iter().map(backup).collect()
 }
@@ -195,11 +194,8 @@ async fn check(session: &ResticSession<'_>, part: u32, parts: u32) -> Result<(),
     let first = session.run(&call(&["--no-lock"])).await;
     let Err(CopyError::Damaged { reason }) = first else { return first.map(drop) };
     let url = session.access.repository.url.clone();
-    session
-        .run_locked(&call(&[]), RETENTION_WAIT)
-        .await
-        .map(drop)
-        .map_err(|_| CopyError::CheckFailed { url, reason })
+    let second = session.run_locked(&call(&[]), RETENTION_WAIT).await;
+    second.map(drop).map_err(|_| CopyError::CheckFailed { url, reason })
 }
 
 /// Applies `keep` to each named series.
@@ -219,12 +215,8 @@ pub(super) async fn expire(session: &ResticSession<'_>, all: &[(String, &Upload)
     let marker = session.dir.join("pruned");
     let pruned = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
     if pruned.is_none_or(|at| upload.taken.0.abs_diff(at) >= PRUNE_INTERVAL_MS) {
-        session
-            .run_locked(
-                &Call { limit_kib: upload.limit_kib, ..Call::of(&["prune", "--quiet"]) },
-                RETENTION_WAIT,
-            )
-            .await?;
+        let prune = Call { limit_kib: upload.limit_kib, ..Call::of(&["prune", "--quiet"]) };
+        session.run_locked(&prune, RETENTION_WAIT).await?;
         fs::write(&marker, upload.taken.0.to_string()).map_err(failed("write", &marker))?;
     }
     Ok(())
@@ -248,30 +240,21 @@ async fn expired(session: &ResticSession<'_>, host: &str, upload: &Upload) -> Re
             return Ok(incomplete);
         }
         // restic takes a backup that is dated in the future for the newest, so each needs a place of its own.
-        let future = groups
-            .iter()
-            .flat_map(Group::all)
-            .filter(|backup| backup.taken().is_future(upload.taken))
-            .count();
+        let listed = groups.iter().flat_map(Group::all);
+        let future = listed.filter(|backup| backup.taken().is_future(upload.taken)).count();
         if future > 0 {
             groups = apply_rules(session, host, upload, grouping, future as u64).await?;
         }
-        expired = groups
-            .iter()
-            .flat_map(|group| group.remove.iter().flatten())
-            .map(|backup| backup.id.clone())
-            .collect();
-        all = backups_of(
-            groups.into_iter().flat_map(|group| [group.keep, group.remove]).flatten().flatten().collect(),
-        );
+        let removed = groups.iter().flat_map(|group| group.remove.iter().flatten());
+        expired = removed.map(|backup| backup.id.clone()).collect();
+        let lists = groups.into_iter().flat_map(|group| [group.keep, group.remove]);
+        all = backups_of(lists.flatten().flatten().collect());
         if series.len() <= 1 || all.iter().all(|backup| backup.belongs_to(series)) {
             break;
         }
     }
-    Ok(backups::removable(&all, series, upload.taken, |backup| expired.contains(&backup.id))
-        .into_iter()
-        .map(|backup| backup.id.clone())
-        .collect())
+    let removable = backups::removable(&all, series, upload.taken, |backup| expired.contains(&backup.id));
+    Ok(removable.into_iter().map(|backup| backup.id.clone()).collect())
 }
 
 #[derive(Deserialize)]
@@ -324,10 +307,8 @@ mod tests {
             let tags =
                 tags(&upload(taken), "reused:0".to_owned(), listed.last().map_or(0, |last| last.sequence));
             let time = jiff::Timestamp::from_millisecond(taken.try_into().unwrap()).unwrap().to_string();
-            stored.insert(
-                0,
-                serde_json::json!({ "id": id, "time": time, "tags": tags.split(',').collect::<Vec<_>>() }),
-            );
+            let tags: Vec<_> = tags.split(',').collect();
+            stored.insert(0, serde_json::json!({ "id": id, "time": time, "tags": tags }));
             listed = backups_of(serde_json::from_value(stored.clone().into()).unwrap());
         }
         assert_eq!(listed.iter().map(|backup| backup.id.as_str()).collect::<String>(), "abcd");

@@ -27,10 +27,8 @@ const UNLOCK_DELAYS: [Duration; 3] =
 
 /// The repositories that an earlier daemon may have left locked.
 pub(super) fn left_in(secrets_dir: &Path) -> Vec<RepositoryAccess> {
-    let sessions = names(secrets_dir).unwrap_or_default().into_iter();
-    sessions
-        .filter_map(|name| serde_json::from_slice(&fs::read(secrets_dir.join(name).join(MARKER)).ok()?).ok())
-        .collect()
+    let marked = |name| serde_json::from_slice(&fs::read(secrets_dir.join(name).join(MARKER)).ok()?).ok();
+    names(secrets_dir).unwrap_or_default().into_iter().filter_map(marked).collect()
 }
 
 impl Restic {
@@ -77,19 +75,16 @@ impl Restic {
 
 fn mark(dir: &Path, access: &RepositoryAccess) -> Result<(), CopyError> {
     let path = dir.join(MARKER);
-    serde_json::to_vec(access)
-        .map_err(Into::into)
-        .and_then(|json| fs::write(&path, json))
-        .map_err(failed("write", &path))
+    let json = serde_json::to_vec(access).map_err(Into::into);
+    json.and_then(|json| fs::write(&path, json)).map_err(failed("write", &path))
 }
 
 impl ResticSession<'_> {
     async fn unlock(&self) -> Result<(), CopyError> {
-        if self.restic.wrapper.is_empty() {
-            Ok(())
-        } else {
-            self.run(&Call::query(&["unlock"])).await.map(drop)
+        if !self.restic.wrapper.is_empty() {
+            self.run(&Call::query(&["unlock"])).await?;
         }
+        Ok(())
     }
 
     /// Runs a command that locks the repository. It waits in short rounds, because restic does not notice that a lock has
@@ -104,9 +99,8 @@ impl ResticSession<'_> {
         let mut result = self.run(call).await;
         while matches!(result, Err(CopyError::Locked { .. })) && Instant::now() < deadline {
             if let Some(job) = call.job {
-                (job.waits)(
-                    "waiting for the repository, which retention or another program has locked".to_owned(),
-                );
+                let reason = "waiting for the repository, which retention or another program has locked";
+                (job.waits)(reason.to_owned());
             }
             self.unlock().await?;
             result = self.run(&waiting).await;

@@ -23,7 +23,7 @@ use super::Restic;
 use super::session::{Call, FILES, ResticSession};
 use crate::copies::backup::qcow2::ReadAt;
 use crate::disk::{failed, make_dir, set_mode};
-use crate::ext4::{number, small};
+use crate::ext4::{number, to_usize};
 use crate::tree::{Status, Tree};
 
 const HELPERS: [&str; 2] = ["fusermount", "fusermount3"];
@@ -57,11 +57,8 @@ pub fn run_mount_helper() -> Option<io::Result<()>> {
     let files = [socket.as_fd()];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
-    Some(
-        rustix::net::sendmsg(io::stdout(), &[IoSlice::new(&[0])], &mut control, SendFlags::empty())
-            .map(drop)
-            .map_err(Into::into),
-    )
+    let sent = rustix::net::sendmsg(io::stdout(), &[IoSlice::new(&[0])], &mut control, SendFlags::empty());
+    Some(sent.map(drop).map_err(Into::into))
 }
 
 impl Restic {
@@ -85,10 +82,8 @@ impl Restic {
         }
         let files = Some(Mount { from: dir, to: FILES.into(), mode: MountMode::Write });
         let call = Call::of(&["mount", "--quiet", "--no-lock", "--path-template=%I", "unused"]);
-        session
-            .run(&Call { files, connection: Some(Input(Arc::new(socket))), reads_backup: true, ..call })
-            .await
-            .map(drop)
+        let connection = Some(Input(Arc::new(socket)));
+        session.run(&Call { files, connection, reads_backup: true, ..call }).await.map(drop)
     }
 }
 
@@ -105,16 +100,16 @@ impl Connection {
 
     fn call(&self, opcode: u32, node: [u8; 8], body: &[u8]) -> io::Result<Vec<u8>> {
         let length = u32::try_from(40 + body.len()).map_err(io::Error::other)?;
-        self.0.send(
-            &[&length.to_ne_bytes()[..], &opcode.to_ne_bytes(), &2_u64.to_ne_bytes(), &node, &[0; 16], body]
-                .concat(),
-        )?;
+        let header = [&length.to_ne_bytes()[..], &opcode.to_ne_bytes(), &2_u64.to_ne_bytes(), &node].concat();
+        self.0.send(&[&header[..], &[0; 16], body].concat())?;
         let mut response = vec![0; 16 + READ_MAX];
         let length = self.0.recv(&mut response)?;
-        let body = response.get(16..length).filter(|_| response.get(4..8) == Some(&[0; 4]));
-        body.map(<[u8]>::to_vec).ok_or_else(|| {
-            io::Error::other("restic cannot read the backup; try again, or run `blixard backup check`")
-        })
+        match (response.get(4..8), response.get(16..length)) {
+            (Some([0, 0, 0, 0]), Some(body)) => Ok(body.to_vec()),
+            _ => Err(io::Error::other(
+                "restic cannot read the backup; try again, or run `blixard backup check`",
+            )),
+        }
     }
 
     /// A node's ID and a file's handle are the first field of their responses.
@@ -165,7 +160,7 @@ impl Tree for Connection {
             let (entries, mut at) = (directory.request(READDIR, offset, READ_MAX)?, 0);
             // An entry has its inode, the next offset, the length of its name, its type and its name. The last may be cut off.
             while let Some(name) =
-                entries.get(at + 24..at + 24 + small(number(entries.get(at..).unwrap_or_default(), 16, 4)))
+                entries.get(at + 24..at + 24 + to_usize(number(entries.get(at..).unwrap_or_default(), 16, 4)))
             {
                 offset = number(&entries, at + 8, 8);
                 at += 24 + name.len().next_multiple_of(8);
@@ -198,11 +193,8 @@ pub(crate) struct StoredFile<'a> {
 impl StoredFile<'_> {
     fn request(&self, opcode: u32, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let length = u32::try_from(length).map_err(io::Error::other)?;
-        self.connection.call(
-            opcode,
-            self.node,
-            &[&self.handle[..], &offset.to_ne_bytes(), &length.to_ne_bytes(), &[0; 20]].concat(),
-        )
+        let body = [&self.handle[..], &offset.to_ne_bytes(), &length.to_ne_bytes(), &[0; 20]].concat();
+        self.connection.call(opcode, self.node, &body)
     }
 }
 

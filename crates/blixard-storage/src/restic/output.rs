@@ -179,7 +179,7 @@ impl Output {
     }
 
     /// Whether the latest error is one that waiting does not cure.
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn is_permanent(&self) -> bool {
         let phrases = || FULL.iter().chain(&["denied", "does not exist", "no such file"]);
         self.errors.iter().any(|text| phrases().any(|phrase| text.to_lowercase().contains(phrase)))
     }
@@ -200,27 +200,19 @@ impl Output {
             self.errors.iter().find(|text| phrases.iter().any(|phrase| text.to_lowercase().contains(phrase)))
         };
         let reason = |text: Option<&String>| {
-            let text = text.map_or_else(
-                || format!("restic exited with status {status}"),
-                |text| text.replace(DIRECTORY, &url),
-            );
+            let Some(text) = text else { return format!("restic exited with status {status}") };
+            let text = text.replace(DIRECTORY, &url);
             // restic names the repository once for each level of its error.
             let line = text.lines().next().unwrap_or_default();
             let line = line.rsplit_once(&format!("repository at {url}: ")).map_or(line, |(_, cause)| cause);
             let line = line.trim_start_matches("Fatal: ").trim_start_matches("subprocess ");
-            line.trim_end_matches('.')
-                .chars()
-                .filter(|letter| !letter.is_control())
-                .take(REASON_MAX)
-                .collect::<String>()
+            let letters = line.trim_end_matches('.').chars();
+            letters.filter(|letter| !letter.is_control()).take(REASON_MAX).collect::<String>()
         };
         let chown = format!("if another user has run restic there, run `chown -R blixard-backup: {url}`");
+        let denied = find(&["permission denied"]);
         let remedy = match repository.backend() {
-            Backend::Directory
-                if find(&["permission denied"]).is_some_and(|text| !text.contains("create repository")) =>
-            {
-                &chown
-            }
+            Backend::Directory if denied.is_some_and(|text| !text.contains("create repository")) => &chown,
             Backend::Directory => {
                 "its parent must exist, and the directory must be missing, empty or belong to the user blixard-backup"
             }
@@ -233,23 +225,22 @@ impl Output {
             LOCKED => CopyError::Locked { url },
             WRONG_PASSWORD => CopyError::WrongPassword { url, secret: repository.secret.clone() },
             _ if find(&FULL).is_some() => CopyError::RepositoryFull { url },
-            _ if self.ignored_failure.is_some() => CopyError::Repository {
-                reason: format!(
-                    "{}; check that its files may be deleted",
-                    reason(self.ignored_failure.as_ref())
-                ),
-                url,
-            },
+            _ if self.ignored_failure.is_some() => {
+                let cause = reason(self.ignored_failure.as_ref());
+                CopyError::Repository { url, reason: format!("{cause}; check that its files may be deleted") }
+            }
             _ if reads_backup && find(&DAMAGED).is_some() => {
                 CopyError::Damaged { reason: reason(find(&DAMAGED)) }
             }
             _ => {
-                let cause = find(&["host key verification", "permission denied", "fatal: "])
-                    .filter(|_| repository.backend() != Backend::Sftp);
-                CopyError::Repository {
-                    reason: format!("{}; {remedy}", reason(cause.or(self.errors.first()))),
-                    url,
-                }
+                let telling = match repository.backend() {
+                    Backend::Sftp => None,
+                    Backend::Directory | Backend::S3 => {
+                        find(&["host key verification", "permission denied", "fatal: "])
+                    }
+                };
+                let cause = reason(telling.or(self.errors.first()));
+                CopyError::Repository { url, reason: format!("{cause}; {remedy}") }
             }
         }
     }
@@ -296,10 +287,8 @@ mod tests {
         let line = format!(
             r#"{{"message_type":"exit_error","code":1,"message":"Fatal: open {DIRECTORY}/keys: \u001b[2Jpermission denied\nmore"}}"#
         );
-        assert!(
-            error(&[&line], false)
-                .contains(": open /srv/backups/keys: [2Jpermission denied; if another user")
-        );
+        let text = error(&[&line], false);
+        assert!(text.contains(": open /srv/backups/keys: [2Jpermission denied; if another user"));
     }
 
     #[test]
@@ -318,9 +307,9 @@ mod tests {
         };
         let local =
             line(&format!("xattr.LSet {FILES}/nas.files/letter user.stream: no space left on device"));
+        let text = error(&[&local], true);
         assert!(
-            error(&[&local], true)
-                .starts_with("cannot write ./letter of the share nas: its extended attributes: no space")
+            text.starts_with("cannot write ./letter of the share nas: its extended attributes: no space")
         );
         assert!(error(&[&line("ReadFull(<data/1f>): not found")], true).starts_with("the backup is damaged"));
     }

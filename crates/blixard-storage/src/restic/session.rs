@@ -216,40 +216,42 @@ impl<'a> ResticSession<'a> {
     }
 
     pub(super) async fn run(&self, call: &Call<'_>) -> Result<Finished, CopyError> {
-        let (mut output, stuck) = (Output::default(), Notify::new());
-        let doomed = Notify::new();
+        let (mut output, retries_in_vain) = (Output::default(), Notify::new());
+        let must_fail = Notify::new();
         let read = |line: &str| {
             output.read(line);
             if let Some(((done, total), job)) = output.progress.take().zip(call.job) {
                 let [done, total] = [done, total].map(|bytes| bytes.saturating_sub(call.skipped_bytes));
                 self.done_bytes.fetch_max(done, Ordering::Relaxed);
                 (job.progress)(done, total);
-            } else if let Some(job) = call.job.filter(|_| line.contains("retrying after ")) {
+            } else if let Some(job) = call.job
+                && line.contains("retrying after ")
+            {
                 (job.waits)(format!("retrying: {}", output.error(1, &self.access.repository, false)));
             }
             // A restore can do without its lock.
             let delay_max =
                 if call.is_query || call.reads_backup && output.cannot_lock && self.done_bytes() == 0 {
                     QUERY_RETRY_DELAY_MAX
-                } else if self.done_bytes() == 0 || output.is_hopeless() {
+                } else if self.done_bytes() == 0 || output.is_permanent() {
                     RETRY_DELAY_MAX
                 } else {
                     f64::INFINITY
                 };
             if output.retry_delay >= delay_max || output.lacks_bucket() && !call.creates {
-                stuck.notify_one();
+                retries_in_vain.notify_one();
             }
             if output.cannot_succeed {
-                doomed.notify_one();
+                must_fail.notify_one();
             }
         };
         let hangs = async {
-            doomed.notified().await;
+            must_fail.notified().await;
             tokio::time::sleep(EXIT_TIME).await;
         };
         let ended = tokio::select! {
             ended = self.restic.programs.run(RESTIC, self.command(call)?, &self.files, read) => ended.map(Some),
-            () = stuck.notified() => Ok(None),
+            () = retries_in_vain.notified() => Ok(None),
             () = hangs => Ok(None),
         };
         self.was_killed.fetch_or(!matches!(ended, Ok(Some(_))), Ordering::Relaxed);

@@ -22,9 +22,10 @@ use super::qcow2::{self, BLOCK_BYTES, SIZE_MAX};
 use super::{CHAIN, FILES};
 use crate::copies::capture::{MARKER, await_ready, open_image};
 use crate::copies::file::{self, CHUNK_BYTES, Pair};
+use crate::copies::shares::is_share_copy;
 use crate::copies::sparse::DataRanges;
 use crate::copies::{DiskCopies, image_in, rbd};
-use crate::disk::{blocking, cancellable, failed, make_dir, names, remove};
+use crate::disk::{blocking, cancellable, failed, make_dir, remove, remove_except};
 
 const SCAN_MARK: &str = "scan";
 /// Space for the blocks that change between the reservation and the start of the copy.
@@ -92,7 +93,7 @@ impl Attempt<'_> {
             let finish = cancellable(&job.progress, move |pulse| {
                 let unwritable = failed("write", &path);
                 if disk.is_some() {
-                    let file = File::options().read(true).write(true).open(&changes).map_err(&unwritable)?;
+                    let file = file::open_writable(&changes).map_err(&unwritable)?;
                     // QEMU ignores a failure to write its tables when it closes the file.
                     if delta.merge(file, pulse).map_err(&unwritable)? < changed_bytes {
                         return Err(CopyError::Mirror { reason: "its changes are incomplete".to_owned() });
@@ -100,14 +101,10 @@ impl Attempt<'_> {
                     // Truncating frees the space even if the hypervisor has kept the file open.
                     File::create(&changes).map_err(&unwritable)?;
                 }
-                chain.checksum = Some(
-                    delta.finish(chain.files.last().map_or("", |below| &below.name)).map_err(&unwritable)?,
-                );
-                chain.files.push(Part {
-                    name,
-                    size_bytes: path.metadata().map_err(unwritable)?.len(),
-                    modified_ms,
-                });
+                let below = chain.files.last().map_or("", |below| &below.name);
+                chain.checksum = Some(delta.finish(below).map_err(&unwritable)?);
+                let size_bytes = path.metadata().map_err(unwritable)?.len();
+                chain.files.push(Part { name, size_bytes, modified_ms });
                 Ok(chain)
             });
             chains.insert(volume.name, finish.await?);
@@ -129,10 +126,8 @@ impl Attempt<'_> {
             if size_bytes > SIZE_MAX {
                 return Err(CopyError::TooLarge { volume: name.clone(), limit_gib: SIZE_MAX >> 30 });
             }
-            let last = self
-                .chains
-                .get(name)
-                .filter(|last| last.room_bytes().is_some() && last.size_bytes <= size_bytes);
+            let can_continue = |last: &&Chain| last.room_bytes().is_some() && last.size_bytes <= size_bytes;
+            let last = self.chains.get(name).filter(can_continue);
             let (files, checksum) = last.map_or_default(|last| (last.files.clone(), last.checksum));
             let path = if image.is_some() { ordered.image.clone() } else { rbd::disk_of(name) };
             let disk =
@@ -162,20 +157,15 @@ impl Attempt<'_> {
     async fn clear(&self, volumes: &[Volume]) -> Result<(), CopyError> {
         let (mut job, root, work) = (self.job.clone(), self.copies.root(), self.copies.work_dir(self.job));
         if let Some(attached) = self.attached {
-            job.order.volumes.retain(|name, _| {
-                volumes
-                    .iter()
-                    .any(|volume| volume.name == *name && volume.image.is_none() && volume.needs_scan())
-            });
+            let is_copied = |volume: &Volume| volume.image.is_none() && volume.needs_scan();
+            let is_wanted =
+                |name: &VolumeName| volumes.iter().any(|volume| volume.name == *name && is_copied(volume));
+            job.order.volumes.retain(|name, _| is_wanted(name));
             self.copies.capture(&job, attached).await?;
         }
         blocking(move || {
             let images: Vec<_> = job.order.volumes.keys().map(|name| image_in(&work, name)).collect();
-            names(&work)?
-                .iter()
-                .map(|name| work.join(name))
-                .filter(|path| !images.contains(path) && !crate::copies::shares::is_share_copy(path))
-                .try_for_each(|path| remove(&path))?;
+            remove_except(&work, |path| images.contains(path) || is_share_copy(path))?;
             make_dir(&root, &work.join(FILES))
         })
         .await
@@ -189,8 +179,8 @@ impl Attempt<'_> {
             checksum: volume.chain.checksum,
             room_bytes,
         });
-        let (mut image, mut copy) =
-            (volume.image.clone().filter(|_| !self.consumes_copies), image_in(&work, &name));
+        let mut image = if self.consumes_copies { None } else { volume.image.clone() };
+        let mut copy = image_in(&work, &name);
         if let (Some(source), None) = (&image, &parent) {
             copy.set_extension("clone");
             if self.clone_for_base(source, &copy).await? {
@@ -206,11 +196,7 @@ impl Attempt<'_> {
             let scanned = match image {
                 _ if !needs_scan => Ok(()),
                 Some(image) => delta.scan(&image, false, pulse),
-                None => File::options()
-                    .read(true)
-                    .write(true)
-                    .open(copy)
-                    .and_then(|file| delta.scan(&file, true, pulse)),
+                None => file::open_writable(&copy).and_then(|file| delta.scan(&file, true, pulse)),
             };
             scanned.map(|()| delta).map_err(unwritable)
         })
@@ -241,20 +227,16 @@ impl Attempt<'_> {
                     (volume.changes_in(&work), volume.chain.size_bytes, volume.image.clone());
                 let changed =
                     copies.mirrors.changed_bytes(guest.clone(), image.clone(), since.clone()).await?;
-                let changed = changed
-                    .ok_or_else(|| CopyError::Mirror { reason: "the VM has restarted".to_owned() })?
-                    .min(size);
+                let restarted = || CopyError::Mirror { reason: "the VM has restarted".to_owned() };
+                let changed = changed.ok_or_else(restarted)?.min(size);
                 // The last unit of a bitmap may reach beyond its disk.
                 volume.changed_bytes = changed.saturating_sub(size.wrapping_neg() % (64 << 10));
                 if is_first {
                     let file = file::create(&path, 0)?;
                     qcow2::complete(&file, BLOCK_BYTES, size, None, iter::empty())
                         .map_err(failed("write", &path))?;
-                    targets.push(ChangeTarget {
-                        image,
-                        file: file::reopen_direct(&file).unwrap_or(file).into(),
-                        since,
-                    });
+                    let file = file::reopen_direct(&file).unwrap_or(file).into();
+                    targets.push(ChangeTarget { image, file, since });
                 }
                 blocking(move || reserve(&path, source.as_deref(), size, changed)).await?;
             }
@@ -296,10 +278,8 @@ fn reserve(path: &Path, image: Option<&File>, size: u64, changed_bytes: u64) -> 
     let found = file.metadata().map_err(&unwritable)?;
     let data =
         image.map_or(Ok(changed_bytes), |image| data_among(image, changed_bytes)).map_err(&unwritable)?;
-    let bytes = found.len()
-        + size.min(data + MARGIN_BYTES)
-        + (size / 256).min((changed_bytes + MARGIN_BYTES) / 8)
-        + CHUNK_BYTES;
+    let tables = (size / 256).min((changed_bytes + MARGIN_BYTES) / 8);
+    let bytes = found.len() + size.min(data + MARGIN_BYTES) + tables + CHUNK_BYTES;
     file::check_space(path, bytes.saturating_sub(found.blocks() * 512))?;
     match rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, bytes) {
         Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),

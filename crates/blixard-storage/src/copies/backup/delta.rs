@@ -129,16 +129,13 @@ impl Delta {
     /// `data` has the section's bytes for the runs that are not zeros, and so has `shared` at the section's offset.
     fn update(&mut self, section: u64, data: &[u8], runs: &[Run], shared: Option<&File>) -> io::Result<()> {
         let index = usize::try_from(section).map_err(io::Error::other)?;
-        let (digest, is_changed) = self
-            .digests
-            .get_mut(index)
-            .zip(self.is_changed.get_mut(index))
-            .ok_or(io::ErrorKind::InvalidInput)?;
+        let digest = self.digests.get_mut(index).ok_or(io::ErrorKind::InvalidInput)?;
+        let is_changed = self.is_changed.get_mut(index).ok_or(io::ErrorKind::InvalidInput)?;
         if runs.iter().all(|run| run.source.is_none() && *digest == ZERO) {
             return Ok(());
         }
         let stored = if *is_changed { Some(&self.new_hashes) } else { self.old_hashes.as_ref() };
-        let list = stored.filter(|_| *digest != ZERO).and_then(|file| read_list(file, section).ok());
+        let list = if *digest == ZERO { None } else { stored.and_then(|file| read_list(file, section).ok()) };
         let mut list = list.unwrap_or_else(|| vec![ZERO; ENTRIES]);
         if hash(list.as_flattened()) != *digest {
             return Err(damaged_hashes());
@@ -180,11 +177,8 @@ impl Delta {
         for (range, at) in writes {
             let is_shared = shared.zip(NonZeroU64::new(range.len() as u64)).is_some_and(|(image, length)| {
                 let from = section * SECTION_BYTES + range.start as u64;
-                ReflinkBlockBuilder::new(image, &self.file, length)
-                    .from_offset(from)
-                    .to_offset(at)
-                    .reflink_block()
-                    .is_ok()
+                let clone = ReflinkBlockBuilder::new(image, &self.file, length);
+                clone.from_offset(from).to_offset(at).reflink_block().is_ok()
             });
             if !is_shared {
                 self.file.write_all_at(data.get(range).unwrap_or_default(), at)?;
@@ -224,9 +218,8 @@ pub(super) fn keep_hashes(work: &Path, kept: &Path, volume: &VolumeName, is_base
     let (hashes, stored) = (open(&hashes)?, open(&digests)?);
     let old = fs::read(&digests)?;
     let old = old.as_chunks().0.iter().chain(std::iter::repeat(&ZERO));
-    for (section, _) in
-        (0..).zip(new_digests.as_chunks::<16>().0.iter().zip(old)).filter(|(_, (new, old))| new != old)
-    {
+    let digests = new_digests.as_chunks::<16>().0.iter().zip(old);
+    for (section, _) in (0..).zip(digests).filter(|(_, (new, old))| new != old) {
         write_list(&hashes, section, &read_list(&new_hashes, section)?)?;
     }
     hashes.sync_all()?;

@@ -105,14 +105,13 @@ impl DiskCopies {
         file::while_there_is_room(watched, restored).await?;
         let manifest = manifest.clone();
         blocking(move || {
-            manifest
-                .parts()
-                .try_for_each(|part| open(&dir, part)?.sync_all().map_err(failed("sync", &dir)))?;
+            for part in manifest.parts() {
+                open(&dir, part)?.sync_all().map_err(failed("sync", &dir))?;
+            }
             if !manifest.shares.is_empty() {
                 for path in snapshots.iter().map(|share| &share.snapshot).chain([&dir]) {
-                    File::open(path)
-                        .and_then(|opened| Ok(rustix::fs::syncfs(opened)?))
-                        .map_err(failed("sync", path))?;
+                    let synced = File::open(path).and_then(|opened| Ok(rustix::fs::syncfs(opened)?));
+                    synced.map_err(failed("sync", path))?;
                 }
             }
             set_mode(&dir, 0o755).and_then(|()| sync(&dir))?;
@@ -144,19 +143,14 @@ impl DiskCopies {
                 self.take_share(job, &manifest, &name).await?;
                 continue;
             }
-            let chain = manifest
-                .volumes
-                .get(job.order.stored_name(&name))
-                .filter(|chain| chain.size_bytes <= image.size_mib << 20);
-            let chain = chain
-                .cloned()
-                .ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?;
+            let chain = manifest.volumes.get(job.order.stored_name(&name));
+            let chain = chain.filter(|chain| chain.size_bytes <= image.size_mib << 20).cloned();
+            let chain =
+                chain.ok_or_else(|| damaged(format!("it has no volume {name} of the listed size")))?;
             let work_dir = work.clone();
-            file::within_space(
-                &work,
-                cancellable(&job.progress, move |pulse| assemble(&chain, &work_dir, &name, pulse)),
-            )
-            .await?;
+            let assembled =
+                cancellable(&job.progress, move |pulse| assemble(&chain, &work_dir, &name, pulse));
+            file::within_space(&work, assembled).await?;
         }
         blocking(move || remove(&dir)).await
     }
@@ -170,7 +164,7 @@ pub(super) fn assemble(
     pulse: &Pulse,
 ) -> Result<(), CopyError> {
     let (path, position) = (image_in(work, volume), work.join(format!("{volume}.position")));
-    let image = File::options().read(true).write(true).open(&path).or_else(|_| file::create(&path, 0))?;
+    let image = file::open_writable(&path).or_else(|_| file::create(&path, 0))?;
     let (first, mut section): (usize, u64) = read_json(&position).unwrap_or_default();
     for (index, part) in chain.files.iter().enumerate().skip(first) {
         let applied = part.layer(open(&work.join(DOWNLOAD), part)?).and_then(|mut layer| {
@@ -200,14 +194,10 @@ pub(super) fn assemble(
     }
     image.set_len(chain.size_bytes).map_err(failed("write", &path))?;
     let Some(expected) = chain.checksum else { return Ok(()) };
-    let digests = Scan::new(&image).and_then(|mut scan| {
-        let sections = 0..chain.size_bytes.div_ceil(SECTION_BYTES);
-        sections
-            .map(|section| {
-                pulse(section * SECTION_BYTES, chain.size_bytes).and_then(|()| scan.digest(section))
-            })
-            .collect::<io::Result<Vec<_>>>()
-    });
+    let mut scan = Scan::new(&image).map_err(failed("read", &path))?;
+    let digest =
+        |section| pulse(section * SECTION_BYTES, chain.size_bytes).and_then(|()| scan.digest(section));
+    let digests: io::Result<Vec<_>> = (0..chain.size_bytes.div_ceil(SECTION_BYTES)).map(digest).collect();
     if checksum(&digests.map_err(failed("read", &path))?) == expected {
         Ok(())
     } else {
@@ -241,12 +231,7 @@ fn apply_some(
             };
             layer.file.read_exact_at(bytes, source)?;
             if part.is_raw() {
-                for run in file::runs(bytes) {
-                    image.write_all_at(
-                        bytes.get(run.clone()).unwrap_or_default(),
-                        offset + run.start as u64,
-                    )?;
-                }
+                file::write_sparse(image, bytes, offset)?;
             } else {
                 image.write_all_at(bytes, offset)?;
             }

@@ -55,24 +55,16 @@ pub(super) struct Scan<'a> {
 impl<'a> Scan<'a> {
     pub(super) fn new(file: &'a File) -> io::Result<Self> {
         let (size, direct) = (file.metadata()?.len(), reopen_direct(file));
-        Ok(Self {
-            file,
-            direct,
-            size,
-            ranges: DataRanges::default(),
-            next: 0,
-            memory: vec![0; SECTION + BLOCK],
-        })
+        let memory = vec![0; SECTION + BLOCK];
+        Ok(Self { file, direct, size, ranges: DataRanges::default(), next: 0, memory })
     }
 
     /// `None` for a hole. The last section is filled up with zeros.
     pub(super) fn read(&mut self, section: u64) -> io::Result<Option<&[u8]>> {
         let offset = section * SECTION_BYTES;
         if self.next <= offset {
-            self.next = self
-                .ranges
-                .next(self.file, offset, self.size, SECTION_BYTES)?
-                .map_or(u64::MAX, |data| data.start);
+            let data = self.ranges.next(self.file, offset, self.size, SECTION_BYTES)?;
+            self.next = data.map_or(u64::MAX, |data| data.start);
         }
         if self.next >= offset + SECTION_BYTES {
             return Ok(None);
@@ -81,7 +73,8 @@ impl<'a> Scan<'a> {
         let bytes = self.memory.get_mut(aligned..aligned + SECTION).unwrap_or_default();
         let (data, rest) = bytes.split_at_mut(length_before(self.size, offset, SECTION));
         rest.fill(0);
-        self.direct.as_ref().filter(|_| rest.is_empty()).unwrap_or(self.file).read_exact_at(data, offset)?;
+        let direct = if rest.is_empty() { self.direct.as_ref() } else { None };
+        direct.unwrap_or(self.file).read_exact_at(data, offset)?;
         Ok(Some(bytes))
     }
 

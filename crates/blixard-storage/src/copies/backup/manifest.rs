@@ -109,18 +109,12 @@ impl Manifest {
     }
 
     pub(crate) fn images(&self) -> Images {
-        let image = |chain: &Chain| Image {
-            image: chain.image.clone(),
-            size_mib: chain.size_bytes.div_ceil(1 << 20),
-            instance: Epoch(0),
-        };
-        let shares = self.shares.iter().map(|(name, share)| {
-            (
-                name.clone(),
-                Image { image: share.image.clone(), size_mib: DIRECTORY_SIZE_MIB, instance: Epoch(0) },
-            )
-        });
-        self.volumes.iter().map(|(name, chain)| (name.clone(), image(chain))).chain(shares).collect()
+        let image = |path: &str, size_mib| Image { image: path.to_owned(), size_mib, instance: Epoch(0) };
+        let disk = |chain: &Chain| image(&chain.image, chain.size_bytes.div_ceil(1 << 20));
+        let disks = self.volumes.iter().map(|(name, chain)| (name.clone(), disk(chain)));
+        let shares =
+            self.shares.iter().map(|(name, share)| (name.clone(), image(&share.image, DIRECTORY_SIZE_MIB)));
+        disks.chain(shares).collect()
     }
 }
 
@@ -128,9 +122,8 @@ impl Chain {
     /// How large another delta may be. `None` if the chain is full.
     pub(crate) fn room_bytes(&self) -> Option<u64> {
         let (base, deltas) = self.files.split_first().filter(|(_, deltas)| deltas.len() < DELTAS_MAX)?;
-        deltas.iter().try_fold(DELTAS_FREE_BYTES.max(base.size_bytes / 2), |room, part| {
-            room.checked_sub(part.size_bytes)
-        })
+        let budget = DELTAS_FREE_BYTES.max(base.size_bytes / 2);
+        deltas.iter().try_fold(budget, |room, part| room.checked_sub(part.size_bytes))
     }
 }
 

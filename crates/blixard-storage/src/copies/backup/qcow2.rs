@@ -50,10 +50,8 @@ pub(super) fn read_table(file: &impl ReadAt, offset: u64, count: usize) -> io::R
 }
 
 pub(super) fn write_table(file: &File, offset: u64, entries: &[u64]) -> io::Result<()> {
-    file.write_all_at(
-        entries.iter().map(|entry| entry.to_be_bytes()).collect::<Vec<_>>().as_flattened(),
-        offset,
-    )
+    let words: Vec<_> = entries.iter().map(|entry| entry.to_be_bytes()).collect();
+    file.write_all_at(words.as_flattened(), offset)
 }
 
 /// Adjacent bytes of a section.

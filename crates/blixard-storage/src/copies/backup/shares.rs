@@ -26,7 +26,7 @@ struct Census {
     devices: Vec<PathBuf>,
     attributes: Attributes,
     /// Whether a file was last changed while the previous snapshot was taken. That may have its time, but not its data.
-    is_in_doubt: bool,
+    has_racy_file: bool,
 }
 
 /// Walks a directory that nothing changes, and follows no link.
@@ -48,7 +48,7 @@ fn census(root: &Path, window: &[i64], pulse: &Pulse) -> io::Result<Census> {
             } else if metadata.is_file() {
                 found.files += 1;
                 found.bytes += metadata.len().min(metadata.blocks() * 512) / metadata.nlink().max(1);
-                found.is_in_doubt |=
+                found.has_racy_file |=
                     matches!(window, [first, last] if (first - 1..=*last).contains(&metadata.ctime()));
             } else if metadata.rdev() != 0 {
                 found.devices.push(path);
@@ -67,29 +67,19 @@ impl DiskCopies {
     ) -> Result<(BTreeMap<VolumeName, StoredShare>, bool), CopyError> {
         let (work, mut shares, mut rereads) = (self.work_dir(job), BTreeMap::new(), false);
         for (name, share) in shares_of(job) {
-            let root = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
+            let root = self.open_work_share(job, name).await?.path;
             let before = last.get(name).map_or_default(|previous| previous.window.clone());
             let volume = name.clone();
-            let Census { files, bytes, devices, attributes, is_in_doubt } =
-                cancellable(&job.progress, move |pulse| {
-                    census(&root, &before, pulse)
-                        .map_err(|cause| CopyError::Files { volume, reason: cause.to_string() })
-                })
-                .await?;
+            let unreadable = |cause: io::Error| CopyError::Files { volume, reason: cause.to_string() };
+            let counted =
+                cancellable(&job.progress, move |pulse| census(&root, &before, pulse).map_err(unreadable));
+            let Census { files, bytes, devices, attributes, has_racy_file } = counted.await?;
             let window = read_json::<Frozen>(&record_in(&work, name)).map_or_default(|frozen| frozen.window);
             let devices = devices.iter().map(|path| path.display().to_string()).collect();
-            shares.insert(
-                name.clone(),
-                StoredShare {
-                    image: share.image.clone(),
-                    files,
-                    bytes,
-                    devices,
-                    window,
-                    attributes: Some(attributes),
-                },
-            );
-            rereads |= is_in_doubt;
+            let image = share.image.clone();
+            let stored = StoredShare { image, files, bytes, devices, window, attributes: Some(attributes) };
+            shares.insert(name.clone(), stored);
+            rereads |= has_racy_file;
         }
         Ok((shares, rereads))
     }
@@ -104,15 +94,9 @@ impl DiskCopies {
         let (work, stored) = (self.work_dir(job), job.order.stored_name(name));
         let from = files_in(&work.join(DOWNLOAD), stored);
         let is_staged = record_in(&work, name).exists();
-        let to = if is_staged {
-            self.open_share(&work, name, &job.order.key.to_string()).await?.path
-        } else {
-            files_in(&work, name)
-        };
-        let (expected, reason) = (
-            manifest.shares.get(stored).map(|previous| previous.files),
-            format!("files of the share {name} are missing"),
-        );
+        let to = if is_staged { self.open_work_share(job, name).await?.path } else { files_in(&work, name) };
+        let expected = manifest.shares.get(stored).map(|previous| previous.files);
+        let reason = format!("files of the share {name} are missing");
         cancellable(&job.progress, move |pulse| {
             // The repository may have a link in its place.
             if !is_staged && from.symlink_metadata().is_ok_and(|found| found.is_dir()) {

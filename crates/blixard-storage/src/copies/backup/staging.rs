@@ -51,10 +51,9 @@ fn check_attributes(
     (share, supported): (&Path, Attributes),
 ) -> Result<Option<String>, CopyError> {
     let lacks = |path: &Path, kind, remedy: &str| {
-        refused(
-            &path.to_string_lossy(),
-            format!("its file system has no {kind}, so the restored files would lose theirs; {remedy}"),
-        )
+        let reason =
+            format!("its file system has no {kind}, so the restored files would lose theirs; {remedy}");
+        refused(&path.to_string_lossy(), reason)
     };
     if let Some(kind) = needed.and_then(|needed| needed.lacking_in(supported)) {
         return Err(lacks(share, kind, "turn them on, as with `zfs set acltype=posix xattr=sa`").into());
@@ -81,7 +80,7 @@ impl DiskCopies {
         let mut warning = None;
         for (name, volume) in shares_of(job) {
             let Some(stored) = manifest.shares.get(job.order.stored_name(name)) else { continue };
-            let live = self.volumes.share_path(&job.vm, name, &volume.image, volume.instance);
+            let live = self.volumes.share_path(&job.vm, name, volume);
             if volume.backing().is_in_place() {
                 let purpose = Purpose::Restore { had_data: replaced.contains(name) };
                 self.volumes.claim(&job.vm, name, &volume.image, purpose).await?;
@@ -96,7 +95,7 @@ impl DiskCopies {
             warning = warning.or(found);
             if can_branch {
                 self.branch(&layout, &work, name).await?;
-                let snapshot = self.open_share(&work, name, &job.order.key.to_string()).await?.path;
+                let snapshot = self.open_work_share(job, name).await?.path;
                 // A clone hides its `.zfs`, which cannot be removed.
                 if layout.preserved.contains(ADMIN_SNAPSHOTS) {
                     self.volumes.script.remove(&snapshot.join(ADMIN_SNAPSHOTS)).await?;
@@ -113,8 +112,8 @@ impl DiskCopies {
         for (name, volume) in shares_of(job).filter(|(name, _)| record_in(&work, name).exists()) {
             staged.push(StagedShare {
                 stored_name: job.order.stored_name(name).clone(),
-                snapshot: self.open_share(&work, name, &job.order.key.to_string()).await?.path,
-                share: self.volumes.share_path(&job.vm, name, &volume.image, volume.instance),
+                snapshot: self.open_work_share(job, name).await?.path,
+                share: self.volumes.share_path(&job.vm, name, volume),
                 is_absolute: volume.backing().is_in_place(),
             });
         }
@@ -129,19 +128,13 @@ mod tests {
     #[test]
     fn attributes_are_never_lost_silently() {
         let plain = Attributes { acls: false, user: true };
-        let check = |needed, staged, supported| match check_attributes(
-            needed,
-            (Path::new("/copies"), staged),
-            (Path::new("/tank"), supported),
-        ) {
-            Ok(warning) => warning.unwrap_or_default(),
-            Err(error) => error.to_string(),
+        let check = |needed, staged, supported| {
+            check_attributes(needed, (Path::new("/copies"), staged), (Path::new("/tank"), supported))
+                .map_or_else(|error| error.to_string(), Option::unwrap_or_default)
         };
         assert_eq!(check(Some(plain), plain, plain), "");
-        assert!(
-            check(Some(Attributes::ALL), Attributes::ALL, plain)
-                .starts_with("cannot use /tank: its file system has no ACLs")
-        );
+        let refusal = check(Some(Attributes::ALL), Attributes::ALL, plain);
+        assert!(refusal.starts_with("cannot use /tank: its file system has no ACLs"));
         assert!(check(Some(Attributes::ALL), plain, Attributes::ALL).starts_with("cannot use /copies"));
         assert!(check(None, plain, Attributes::ALL).starts_with("cannot use /copies"));
         assert!(check(None, plain, plain).ends_with("in this older backup are lost"));

@@ -8,6 +8,7 @@ use super::delta::{Delta, Parent, hash_files, keep_hashes};
 use super::download::{DOWNLOAD, assemble};
 use super::manifest::{Chain, Part, part_name};
 use super::*;
+use crate::copies::tests::write_at;
 
 struct Series {
     dir: tempfile::TempDir,
@@ -25,11 +26,8 @@ impl Series {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join(DOWNLOAD)).unwrap();
         let image = File::create_new(dir.path().join("live")).unwrap();
-        let mut series = Self {
-            dir,
-            image,
-            chain: Chain { image: String::new(), size_bytes: 0, files: Vec::new(), checksum: None },
-        };
+        let chain = Chain { image: String::new(), size_bytes: 0, files: Vec::new(), checksum: None };
+        let mut series = Self { dir, image, chain };
         series.write(2 << 20, &b"base.".repeat(2 << 20)).unwrap();
         file::punch(&series.image, 3 << 20, 4 << 20).unwrap();
         series.write(4090, b"across two blocks").unwrap();
@@ -57,12 +55,7 @@ impl Series {
     }
 
     fn damage(&self, name: &str, offset: u64, length: usize) {
-        File::options()
-            .write(true)
-            .open(self.dir.path().join(name))
-            .unwrap()
-            .write_all_at(&vec![0; length], offset)
-            .unwrap();
+        write_at(&self.dir.path().join(name), offset, &vec![0; length]);
     }
 
     /// It is cancelled after this many sections.
@@ -103,9 +96,8 @@ fn damaged_hashes_need_a_base() {
 
 #[test]
 fn large_change_needs_a_base() {
-    assert!(
-        Series::new().write(0, &vec![1; 17 << 20]).unwrap_err().to_string().contains("half of their base")
-    );
+    let error = Series::new().write(0, &vec![1; 17 << 20]).unwrap_err();
+    assert!(error.to_string().contains("half of their base"));
 }
 
 #[test]

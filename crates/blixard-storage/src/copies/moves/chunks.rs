@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,7 +10,9 @@ use blixard_core::data::state::Image;
 use blixard_core::ports::copies::CopyError;
 use blixard_model::{Sha256Hash, VmId, VolumeName};
 
-use crate::copies::file::{BLOCK_BYTES, CHUNK, CHUNK_BYTES, reopen_direct, runs};
+use crate::copies::file::{
+    BLOCK_BYTES, CHUNK, CHUNK_BYTES, is_zero, read_chunk, reopen_direct, write_sparse,
+};
 use crate::copies::sparse::DataRanges;
 use crate::disk::{blocking, failed};
 use crate::image::VmDir;
@@ -40,8 +42,10 @@ impl Chunks {
         let (vm_dir, register) = (VmDir::make(state_dir, vm)?, Register::read(state_dir, vm)?);
         let is_own = register.get(name).is_some_and(|entry| entry.instance == image.instance);
         let path = vm_dir.path_of(&image.image);
-        let file = vm_dir.open(&image.image)?.filter(|_| is_own);
-        let file = file.ok_or_else(|| CopyError::Missing { volume: name.clone(), path: path.clone() })?;
+        let file = match vm_dir.open(&image.image)? {
+            Some(file) if is_own => file,
+            _ => return Err(CopyError::Missing { volume: name.clone(), path }),
+        };
         Ok(Self { direct: reopen_direct(&file), ranges: DataRanges::default(), file, path: path.into() })
     }
 
@@ -65,26 +69,14 @@ impl Chunks {
     fn inspect<T>(
         &self,
         chunk: u64,
-        memory: &mut Vec<u8>,
+        memory: &mut [u8],
         read: impl FnOnce(&[u8]) -> T,
     ) -> io::Result<Option<T>> {
         let (offset, size) = (chunk.saturating_mul(CHUNK_BYTES), self.file.metadata()?.len());
-        let Some(range) =
-            self.ranges.next(&self.file, offset, size, CHUNK_BYTES)?.filter(|range| range.start == offset)
-        else {
-            return Ok(None);
-        };
-        memory.resize(CHUNK + BLOCK_BYTES, 0);
-        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-        let length = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
-        let bytes = memory.get_mut(aligned..aligned + length).unwrap_or_default();
-        self.direct
-            .as_ref()
-            .filter(|_| length == CHUNK)
-            .unwrap_or(&self.file)
-            .read_exact_at(bytes, offset)?;
-        let is_zero = bytes.chunks(BLOCK_BYTES).all(|block| [0; BLOCK_BYTES].starts_with(block));
-        Ok((!is_zero).then(|| read(bytes)))
+        let range = self.ranges.next(&self.file, offset, size, CHUNK_BYTES)?;
+        let Some(range) = range.filter(|range| range.start == offset) else { return Ok(None) };
+        let bytes = read_chunk(&self.file, self.direct.as_ref(), &range, memory)?;
+        Ok((!bytes.chunks(BLOCK_BYTES).all(is_zero)).then(|| read(bytes)))
     }
 
     /// The first chunk from `chunk` on that is not all zeros.
@@ -106,17 +98,13 @@ impl Chunks {
         let digest = |&chunk: &u64| {
             let offset = chunk.saturating_mul(CHUNK_BYTES);
             if !hole.contains(&offset) {
-                hole = offset
-                    ..self
-                        .ranges
-                        .next(&self.file, offset, size, CHUNK_BYTES)?
-                        .map_or(size, |data| data.start);
+                let data = self.ranges.next(&self.file, offset, size, CHUNK_BYTES)?;
+                hole = offset..data.map_or(size, |data| data.start);
             }
-            Ok(if hole.contains(&offset) {
-                ZEROS
-            } else {
-                self.inspect(chunk, &mut memory, blixard_core::hash::sha256)?.unwrap_or(ZEROS)
-            })
+            if hole.contains(&offset) {
+                return Ok(ZEROS);
+            }
+            Ok(self.inspect(chunk, &mut memory, blixard_core::hash::sha256)?.unwrap_or(ZEROS))
         };
         chunks.iter().map(digest).collect()
     }
@@ -127,8 +115,6 @@ impl Chunks {
         if data.len() > CHUNK || offset.saturating_add(data.len() as u64) > size {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        runs(data).into_iter().try_for_each(|run| {
-            self.file.write_all_at(data.get(run.clone()).unwrap_or_default(), offset + run.start as u64)
-        })
+        write_sparse(&self.file, data, offset)
     }
 }

@@ -13,7 +13,7 @@ use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
 use blixard_core::ports::migration::GuestState;
 use blixard_core::ports::mirror::{MirrorScope, MirrorSpeed, MirrorTarget};
 use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget, Transfer};
-use blixard_model::{FailureCause, FailureReason, VolumeId, VolumeName};
+use blixard_model::{FailureCause, FailureReason, VolumeName};
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep};
@@ -62,11 +62,9 @@ impl Transfer for SendingHost {
     }
 
     async fn check_sealed(&mut self) -> Result<(), CopyError> {
-        let state = self.copies.migrations.state(self.guest()).await;
-        if state == Ok(GuestState::Halted) {
-            Ok(())
-        } else {
-            Err(failure("the guest has resumed or restarted after the copy"))
+        match self.copies.migrations.state(self.guest()).await {
+            Ok(GuestState::Halted) => Ok(()),
+            _ => Err(failure("the guest has resumed or restarted after the copy")),
         }
     }
 }
@@ -128,16 +126,12 @@ impl SendingHost {
         if attached.is_empty() {
             return Ok(());
         }
-        let mirrors = self.job.order.volumes.iter().filter(|(name, _)| attached.contains(*name)).map(
-            async |(name, image)| {
-                let socket = self.target.connect(MoveStream::Volume(name.clone())).await?;
-                Ok::<_, CopyError>(MirrorTarget {
-                    image: image.image.clone(),
-                    socket,
-                    scope: MirrorScope::Everything,
-                })
-            },
-        );
+        let volumes = self.job.order.volumes.iter().filter(|(name, _)| attached.contains(*name));
+        let mirrors = volumes.map(async |(name, image)| {
+            let socket = self.target.connect(MoveStream::Volume(name.clone())).await?;
+            let scope = MirrorScope::Everything;
+            Ok::<_, CopyError>(MirrorTarget { image: image.image.clone(), socket, scope })
+        });
         let mirrors: Vec<_> = mirrors.collect();
         self.copies.mirrors.start(self.guest(), try_join_all(mirrors).await?).await.map_err(unmirrored)?;
         self.copies.catch_up(&self.job, attached.len(), MirrorSpeed::Full, progress).await
@@ -149,14 +143,16 @@ impl SendingHost {
         let is_running = part_of(&self.job)?.method != MoveMethod::Offline;
         self.images = blocking(move || {
             let dir = copies.dir_of(&vm);
-            for marker in [MARKER, capture::MARKER].map(|name| dir.join(name)).iter().filter(|_| is_running) {
+            if is_running {
                 make_dir(&copies.root(), &dir)?;
-                std::fs::write(marker, order.key.to_string()).map_err(failed("create", marker))?;
+                for marker in [MARKER, capture::MARKER].map(|name| dir.join(name)) {
+                    std::fs::write(&marker, order.key.to_string()).map_err(failed("create", &marker))?;
+                }
             }
             let state_dir = &copies.volumes.state_dir;
             let register = Register::read(state_dir, &vm)?;
             for name in order.volumes.keys() {
-                check_origin(state_dir, &register, VolumeId { vm: vm.clone(), name: name.clone() })?;
+                check_origin(state_dir, &register, &vm, name)?;
             }
             let open = |name, image| Chunks::open(state_dir, &vm, name, image).map(Arc::new);
             order.volumes.iter().map(|(name, image)| Ok((name.clone(), open(name, image)?))).collect()
@@ -201,11 +197,10 @@ impl SendingHost {
 
     /// Compares every chunk. One that is equal once stays so, because the mirror repeats each later write or fails.
     async fn verify(&mut self, progress: &ProgressSink) -> Result<(), CopyError> {
-        let sizes = self
-            .images
-            .iter()
-            .map(|(name, image)| Ok((name.clone(), image.sizes()?.0.div_ceil(CHUNK_BYTES))));
-        let counts: Vec<(VolumeName, u64)> = sizes.collect::<Result<_, CopyError>>()?;
+        let mut counts = Vec::new();
+        for (name, image) in &self.images {
+            counts.push((name.clone(), image.sizes()?.0.div_ceil(CHUNK_BYTES)));
+        }
         let (mut done, total) = (0, counts.iter().map(|(_, count)| count * CHUNK_BYTES).sum());
         for (name, count) in counts {
             let mut changing = Vec::new();
@@ -266,10 +261,8 @@ impl SendingHost {
 
     async fn migrate(&self, progress: &ProgressSink) -> Result<u64, CopyError> {
         let migrations = &self.copies.migrations;
-        migrations
-            .send(self.guest(), self.target.connect(MoveStream::Memory).await?)
-            .await
-            .map_err(hypervisor)?;
+        let memory = self.target.connect(MoveStream::Memory).await?;
+        migrations.send(self.guest(), memory).await.map_err(hypervisor)?;
         let (mut sent_bytes, mut moved) = (0, Instant::now());
         let (mut throttled, mut allowed_ms) = (None, FIRST_PAUSE_MS);
         loop {

@@ -14,7 +14,6 @@ use blixard_core::ports::moves::{MoveCall, MoveStream, MoveTarget};
 use blixard_model::{Sha256Hash, VolumeName, chain};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use rustix::fs::Advice;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -50,8 +49,7 @@ impl MoveTarget for Target {
                 let write = move |image: &Chunks| {
                     image.write(chunk, &data)?;
                     if chunk % SYNC_CHUNKS == 0 {
-                        image.file.sync_data()?;
-                        rustix::fs::fadvise(&image.file, 0, None, Advice::DontNeed)?;
+                        file::flush(&image.file)?;
                     }
                     Ok(())
                 };
@@ -102,11 +100,8 @@ impl Target {
             for ((name, image), size) in volumes.into_iter().zip(sizes.into_values()) {
                 let image = Chunks::open(&state_dir, &vm, &name, &image)?;
                 // The start of the waiting hypervisor has formatted the ephemeral volumes.
-                image
-                    .file
-                    .set_len(0)
-                    .and_then(|()| image.file.set_len(size))
-                    .map_err(failed("resize", &image.path))?;
+                let resized = image.file.set_len(0).and_then(|()| image.file.set_len(size));
+                resized.map_err(failed("resize", &image.path))?;
                 file::check_space(image.path.parent().unwrap_or(&state_dir), allocated_bytes)?;
                 images.insert(name, Arc::new(image));
             }
@@ -148,10 +143,9 @@ impl Target {
         let (served, vm) = (qemu::Served::new(&image.file, &image.path, dir)?, self.job.vm.clone());
         let server = served.server(programs)?;
         self.servers.lock().spawn(async move {
-            let result = server
-                .await
-                .inspect_err(|error| tracing::warn!(%vm, error = chain(error), "cannot receive a volume"));
-            drop(sender.send(result));
+            let warn =
+                |error: &CopyError| tracing::warn!(%vm, error = chain(error), "cannot receive a volume");
+            drop(sender.send(server.await.inspect_err(warn)));
         });
         tokio::select! {
             connected = served.connect() => connected,

@@ -1,6 +1,6 @@
 //! Moves between two directories, of volumes that no hypervisor has open. The scenarios run QEMU.
 
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::{assert_matches, fs};
@@ -11,12 +11,10 @@ use blixard_core::fencing::assignment::data::Transfer as Part;
 use blixard_core::ports::copies::Copies as _;
 use blixard_core::ports::moves::MoveCall;
 use blixard_fakes::migration::FakeMigrations;
-use blixard_fakes::sandbox::ChildProcesses;
 use blixard_model::NodeId;
 
 use super::*;
-use crate::copies::tests::{NoHypervisor, job, vm};
-use crate::{DiskVolumes, Programs, Restic};
+use crate::copies::tests::{copies_in, job, vm, write_at};
 
 struct Host {
     dir: tempfile::TempDir,
@@ -28,12 +26,7 @@ impl Host {
     /// Has two empty images of 8 MiB.
     async fn new() -> Self {
         let (dir, guest) = (tempfile::tempdir().unwrap(), FakeMigrations::default());
-        let programs =
-            Programs(blixard_launcher::Launcher::with_path(Arc::new(ChildProcesses), String::new()));
-        let restic = Restic::new(programs.clone(), dir.path(), dir.path().join("secrets"));
-        let volumes = DiskVolumes::new(dir.path());
-        let copies =
-            DiskCopies::new(volumes, Arc::new(NoHypervisor), Arc::new(guest.clone()), programs, restic);
+        let copies = copies_in(dir.path(), guest.clone());
         copies.run(job(1, 8, Step::Reserve)).await.unwrap();
         Self { dir, copies, guest }
     }
@@ -43,12 +36,7 @@ impl Host {
     }
 
     fn write(&self, offset: u64, text: &str) {
-        fs::File::options()
-            .write(true)
-            .open(self.image())
-            .unwrap()
-            .write_all_at(text.as_bytes(), offset)
-            .unwrap();
+        write_at(&self.image(), offset, text.as_bytes());
     }
 }
 

@@ -37,14 +37,10 @@ fn devices<'a>(source: &Listing, present: &'a Listing) -> Result<BTreeSet<&'a [u
     for (path, _) in present.iter().filter(|(_, item)| item.kind == Kind::Device) {
         let ends = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(end, _)| end);
         for part in ends.chain([path.len()]).filter_map(|end| path.get(..end)) {
-            if source
-                .get(part)
-                .is_some_and(|wanted| present.get(part).map(|item| item.kind) != Some(wanted.kind))
-            {
-                return Err(FileError::new(
-                    path,
-                    "is a device, which no snapshot keeps, and is in the way; remove it",
-                ));
+            let present_kind = present.get(part).map(|item| item.kind);
+            if source.get(part).is_some_and(|wanted| present_kind != Some(wanted.kind)) {
+                let problem = "is a device, which no snapshot keeps, and is in the way; remove it";
+                return Err(FileError::new(path, problem));
             }
             staying.insert(part);
         }
@@ -76,9 +72,8 @@ pub(super) fn plan<'a>(
     let linked_outside = linked_outside(present);
     for (path, wanted) in source.iter().filter(|(_, item)| item.kind != Kind::Device) {
         // A new owner, mode, time or attribute would also change the name outside the share, so such a file is replaced.
-        let found = present
-            .get(path)
-            .filter(|found| found.kind == wanted.kind && !linked_outside.contains(&found.inode));
+        let is_reusable = |found: &&Item| found.kind == wanted.kind && !linked_outside.contains(&found.inode);
+        let found = present.get(path).filter(is_reusable);
         if wanted.kind != Kind::File {
             match found {
                 Some(_) => drop(staying.insert(path.as_slice())),
@@ -226,10 +221,8 @@ mod tests {
 
     #[test]
     fn contents_are_deleted_before_their_directory() {
-        assert_eq!(
-            planned("a:f:1", "a:d:7 a/b:d:8 a/b/c:f:9"),
-            "Delete a/b/c, Delete a/b, Delete a, Create a"
-        );
+        let steps = planned("a:f:1", "a:d:7 a/b:d:8 a/b/c:f:9");
+        assert_eq!(steps, "Delete a/b/c, Delete a/b, Delete a, Create a");
     }
 
     #[test]

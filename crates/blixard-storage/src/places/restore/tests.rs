@@ -3,6 +3,8 @@
 use std::io::Seek as _;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
+use rustix::fs::{Mode, OFlags, mkdirat, openat};
+
 use super::*;
 
 struct Trees {
@@ -94,17 +96,12 @@ fn overlong_path_fails_the_check_with_its_name() {
     let name = "n".repeat(250);
     let mut directory = File::open(trees.share.path()).unwrap();
     for _ in 0..17 {
-        rustix::fs::mkdirat(&directory, &name, rustix::fs::Mode::RWXU).unwrap();
-        directory =
-            rustix::fs::openat(&directory, &name, rustix::fs::OFlags::RDONLY, rustix::fs::Mode::empty())
-                .unwrap()
-                .into();
+        mkdirat(&directory, &name, Mode::RWXU).unwrap();
+        directory = openat(&directory, &name, OFlags::RDONLY, Mode::empty()).unwrap().into();
     }
     let error = trees.restore().check(None).unwrap_err().to_string();
-    assert!(
-        error.starts_with("./nnn") && error.contains("nnn has too long a path") && error.len() < 300,
-        "{error}"
-    );
+    assert!(error.starts_with("./nnn") && error.len() < 300, "{error}");
+    assert!(error.contains("nnn has too long a path"), "{error}");
 }
 
 #[test]
