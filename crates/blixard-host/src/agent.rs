@@ -25,6 +25,7 @@ mod tests;
 mod traces;
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -199,18 +200,12 @@ impl Agent {
     }
 
     /// Handles all pending events from the server stream, so that one plan covers them.
-    fn on_links(
-        &mut self,
-        event: LinkEvent,
-        events: &mut mpsc::Receiver<LinkEvent>,
-    ) -> Result<(), AgentError> {
-        let mut next = Some(event);
-        while let Some(event) = next {
+    fn on_links(&mut self, first: LinkEvent, rest: &mut mpsc::Receiver<LinkEvent>) -> Result<(), AgentError> {
+        for event in iter::once(first).chain(iter::from_fn(|| rest.try_recv().ok())) {
             if matches!(event, LinkEvent::Replaced) {
                 return Err(AgentError::Replaced);
             }
             self.on_link(event);
-            next = events.try_recv().ok();
         }
         Ok(())
     }

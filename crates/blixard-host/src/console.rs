@@ -42,14 +42,10 @@ impl ConsoleService for ConsoleApi {
             LogQuery { tail: request.tail, follow: request.follow, since: request.since_ms.map(UnixMillis) };
         let lines = self.journal.lines(unit, query).await;
         let lines = lines.map_err(|error| Status::unavailable(error.to_string()))?;
-        let lines = lines.map(|line| match line {
-            Ok(line) => Ok(LogLine {
-                at_ms: line.at.0,
-                text: line.text,
-                run_id: line.run_id.unwrap_or_default(),
-                ..LogLine::default()
-            }),
-            Err(error) => Err(Status::unavailable(error.to_string())),
+        let lines = lines.map(|line| {
+            let line = line.map_err(|error| Status::unavailable(error.to_string()))?;
+            let run_id = line.run_id.unwrap_or_default();
+            Ok(LogLine { at_ms: line.at.0, text: line.text, run_id, ..LogLine::default() })
         });
         Ok(Response::new(Box::pin(lines)))
     }

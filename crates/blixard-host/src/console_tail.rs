@@ -20,13 +20,9 @@ pub(crate) async fn append_to(reason: &mut FailureReason, host: &Host, vm: &VmId
     let mut output = match tokio::time::timeout(JOURNAL_TIMEOUT, output(host.journal.as_ref(), vm)).await {
         Ok(Ok(output)) => output,
         Ok(Err(error)) => {
-            tracing::warn!(%vm, error = chain(&error), "cannot read the VM's console output");
-            return;
+            return tracing::warn!(%vm, error = chain(&error), "cannot read the VM's console output");
         }
-        Err(_) => {
-            tracing::warn!(%vm, "timed out reading the VM's console output");
-            return;
-        }
+        Err(_) => return tracing::warn!(%vm, "timed out reading the VM's console output"),
     };
     output.retain(|line| line.at >= since);
     if let Some(excerpt) = Excerpt::of(vm.clone(), host.hello.node, &output) {

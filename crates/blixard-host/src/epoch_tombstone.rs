@@ -38,14 +38,8 @@ pub(crate) async fn stopping(files: Files<'_>, vm: &VmId, main_pid: u32) -> Resu
 }
 
 async fn raise(files: Files<'_>, mark: String, epoch: Epoch) -> Result<()> {
-    files
-        .blocking(move || {
-            if read(&mark)?.is_some_and(|over| epoch <= over) {
-                return Ok(());
-            }
-            replace(&mark, &epoch.to_string())
-        })
-        .await
+    let raise = move || if has_reached(&mark, epoch)? { Ok(()) } else { replace(&mark, &epoch.to_string()) };
+    files.blocking(raise).await
 }
 
 /// Writes atomically, because a truncated number would be another epoch.
@@ -61,21 +55,16 @@ pub(crate) fn replace(mark: &str, text: &str) -> Result<()> {
 /// Whether the VM's placement with this epoch number has ended on this host.
 pub(crate) async fn is_over(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<bool> {
     let mark = files.layout.epoch_mark(vm);
-    files.blocking(move || Ok(read(&mark)?.is_some_and(|over| epoch <= over))).await
+    files.blocking(move || has_reached(&mark, epoch)).await
 }
 
 /// Creates the marker file that stops VMs from starting on this host without a lease. Returns whether the file is new.
 pub(crate) async fn leased(files: Files<'_>) -> Result<bool> {
     let mark = format!("{}/{EPOCHS_LEASED}", files.layout.epochs_dir);
-    files
-        .blocking(move || {
-            let new = !Path::new(&mark).try_exists()?;
-            if new {
-                write(Path::new(&mark), "")?;
-            }
-            Ok(new)
-        })
-        .await
+    let create = move || {
+        if Path::new(&mark).try_exists()? { Ok(false) } else { write(mark.as_ref(), "").map(|()| true) }
+    };
+    files.blocking(create).await
 }
 
 /// Removes the marker file that stops VMs from starting without a lease, for a single host that has no lease watchdog.
@@ -84,10 +73,12 @@ pub(crate) async fn not_leased(files: Files<'_>) -> Result<()> {
     files.blocking(move || ignore_missing(std::fs::remove_file(mark))).await
 }
 
-fn read(mark: &str) -> Result<Option<Epoch>> {
+fn has_reached(mark: &str, epoch: Epoch) -> Result<bool> {
     match std::fs::read_to_string(mark) {
-        Ok(text) => epoch_over(&text).map(Some).map_err(|error| Error::new(ErrorKind::InvalidData, error)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Ok(text) => {
+            Ok(epoch <= epoch_over(&text).map_err(|error| Error::new(ErrorKind::InvalidData, error))?)
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
 }

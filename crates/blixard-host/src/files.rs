@@ -21,11 +21,10 @@ pub(crate) struct Files<'a> {
 }
 
 impl Files<'_> {
-    pub(crate) async fn blocking<T, W>(self, work: W) -> Result<T>
-    where
-        T: Send + 'static,
-        W: FnOnce() -> Result<T> + Send + 'static,
-    {
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         match self.offload {
             Offload::Threads => tokio::task::spawn_blocking(work).await.map_err(Error::other)?,
             Offload::Inline => work(),

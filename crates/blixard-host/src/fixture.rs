@@ -1,5 +1,6 @@
 //! A host with fakes for all ports.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -7,12 +8,14 @@ use async_trait::async_trait;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_convert::Hello;
 use blixard_core::cluster::state::version::SUPPORTED_VERSIONS;
-use blixard_core::fencing::assignment::{RunIntent, VolumeInstance};
+use blixard_core::fencing::assignment::{Assignment, AssignmentSet, RunIntent, VolumeInstance};
+use blixard_core::fencing::grant::{Grant, GrantContent, HostTimings};
 use blixard_core::host::unit::HostLayout;
 use blixard_core::model::{Creation, HostPolicy, NodeFacts};
 use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, CheckPass, HealthProbe};
+use blixard_core::ports::units::{ObservedUnit, UnitState};
 use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
@@ -26,9 +29,14 @@ use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
 use blixard_model::definition::{Check, Definition, Volume};
-use blixard_model::{ClosureRef, DaemonId, Epoch, GenerationNumber, NodeId, Sha256Hash, VmId};
+use blixard_model::{
+    ClosureRef, DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, Sha256Hash, VmId,
+};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
+use tonic::service::Routes;
+use tonic::transport::{Channel, Endpoint, Server};
 
 use crate::execute::start::StartOrder;
 use crate::guest::Guests;
@@ -102,6 +110,42 @@ pub(crate) fn hello() -> Hello {
     Hello { node: NodeId(1), daemon: DaemonId([1; 16]), boot: "boot".to_owned(), facts: facts() }
 }
 
+pub(crate) fn active_unit(vm: &str) -> ObservedUnit {
+    ObservedUnit {
+        vm: vm.parse().unwrap(),
+        epoch: Some(Epoch(1)),
+        generation: Some(GenerationNumber(1)),
+        state: UnitState::Active,
+        last_exit: None,
+        restarts: 0,
+        main_pid: Some(1),
+        environment: BTreeMap::new(),
+    }
+}
+
+/// The reply to the first heartbeat, with a lease that has no deadline.
+pub(crate) fn first_grant(assignments: BTreeMap<VmId, Assignment>) -> Grant {
+    Grant {
+        n: 1,
+        term: 1,
+        incarnation: Incarnation(1),
+        revision: Revision(1),
+        lease_ms: None,
+        pace: HostTimings::default(),
+        content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
+    }
+}
+
+/// Serves gRPC on the loopback interface until the returned set is dropped.
+pub(crate) async fn serve(routes: Routes) -> (JoinSet<()>, Channel) {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let serving = Server::builder().add_routes(routes).serve_with_incoming(TcpListenerStream::new(listener));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async { serving.await.unwrap() });
+    (tasks, endpoint.connect_lazy())
+}
+
 /// A host with default fakes.
 pub(crate) fn idle_host(dir: &Path) -> Host {
     host(dir, &FakeVolumes::default(), &FakeUnits::new())
@@ -157,8 +201,7 @@ pub(crate) fn order(epoch: u64, instance: u64) -> StartOrder {
         path_count: 1,
         nar_size: 1,
     };
-    let (name, image) = ("data".to_owned(), "data.img".to_owned());
-    let data = Volume::new(&name, &image, 1);
+    let data = Volume::new("data", "data.img", 1);
     let spec = Definition { disks: vec![data], ..Definition::minimal(1, 128) };
     let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved, rbd: None };
     let volumes = [("data".parse().unwrap(), reserved)].into();

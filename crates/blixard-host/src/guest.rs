@@ -28,7 +28,7 @@ use blixard_model::definition::{ENV_AGENT, failed_units};
 use blixard_model::text::one_line;
 use journal::Journals;
 use link::AgentLink;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use usage::Usage;
@@ -84,6 +84,13 @@ struct Handle {
     sessions: Arc<Semaphore>,
 }
 
+impl Handle {
+    /// Waits for the agent. `None` if the guest has ended.
+    async fn connected(&mut self) -> Option<Client> {
+        self.client.wait_for(Option::is_some).await.ok()?.clone()
+    }
+}
+
 impl Guests {
     /// Records under which VM's name the figures of each instance are shown.
     pub(crate) fn set_names(&self, names: &BTreeMap<VmId, VmId>) {
@@ -97,14 +104,13 @@ impl Guests {
 
     /// Connects to the agent of every running unit that has one, and disconnects from all others.
     pub fn sync(&self, units: &BTreeMap<VmId, ObservedUnit>) {
-        *self.runtime_directories.lock() = units
-            .iter()
-            .filter(|(_, unit)| unit.main_pid.is_some())
-            .filter_map(|(vm, unit)| Some((vm.clone(), unit.environment.get(ENV_RUNTIME_DIR)?.into())))
-            .collect();
-        let mut running = self.running();
+        let alive = || units.iter().filter(|(_, unit)| unit.main_pid.is_some());
+        let directories = alive()
+            .filter_map(|(vm, unit)| Some((vm.clone(), unit.environment.get(ENV_RUNTIME_DIR)?.into())));
+        *self.runtime_directories.lock() = directories.collect();
+        let mut running = self.running.lock();
         running.retain(|vm, guest| units.get(vm).is_some_and(|unit| unit.main_pid == guest.main_pid));
-        for (vm, unit) in units.iter().filter(|(_, unit)| unit.main_pid.is_some()) {
+        for (vm, unit) in alive() {
             if !running.contains_key(vm)
                 && let Some(link) = self.link_to(unit)
             {
@@ -113,17 +119,15 @@ impl Guests {
                 let generation = Arc::clone(&link.generation);
                 task.spawn(link.maintain(publish));
                 let handle = Handle { client, sessions: Arc::new(Semaphore::new(SESSIONS_MAX)) };
-                running.insert(
-                    vm.clone(),
-                    Guest { main_pid: unit.main_pid, generation, handle, usage, _link: task },
-                );
+                let guest = Guest { main_pid: unit.main_pid, generation, handle, usage, _link: task };
+                running.insert(vm.clone(), guest);
             }
         }
     }
 
     /// Sets the generation under which the guest's next journal entries are stored.
     pub(crate) fn set_generation(&self, vm: &VmId, generation: u64) {
-        if let Some(guest) = self.running().get(vm) {
+        if let Some(guest) = self.running.lock().get(vm) {
             guest.generation.store(generation, Ordering::Relaxed);
         }
     }
@@ -146,7 +150,7 @@ impl Guests {
 
     /// Measures a guest now. It has no timeout, so that requests cannot pile up in a guest whose disk hangs.
     pub(crate) async fn measure(&self, vm: &VmId) -> Option<GuestReading> {
-        let usage = Arc::clone(&self.running().get(vm)?.usage);
+        let usage = Arc::clone(&self.running.lock().get(vm)?.usage);
         let client = self.handle(vm)?.client.borrow().clone()?;
         usage.measure(&client).await;
         usage.latest()
@@ -160,7 +164,7 @@ impl Guests {
 
     /// The state of a guest's root file system, once its agent has reported it.
     pub(crate) fn root(&self, vm: &VmId) -> Option<usage::RootState> {
-        self.running().get(vm)?.usage.root()
+        self.running.lock().get(vm)?.usage.root()
     }
 
     fn link_to(&self, unit: &ObservedUnit) -> Option<AgentLink> {
@@ -179,11 +183,7 @@ impl Guests {
     }
 
     fn handle(&self, vm: &VmId) -> Option<Handle> {
-        self.running().get(vm).map(|guest| guest.handle.clone())
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<VmId, Guest>> {
-        self.running.lock()
+        self.running.lock().get(vm).map(|guest| guest.handle.clone())
     }
 }
 
@@ -193,7 +193,8 @@ impl GuestMeter for Guests {
     }
 
     fn read(&self) -> BTreeMap<VmId, GuestReading> {
-        self.running().iter().filter_map(|(vm, guest)| Some((vm.clone(), guest.usage.latest()?))).collect()
+        let running = self.running.lock();
+        running.iter().filter_map(|(vm, guest)| Some((vm.clone(), guest.usage.latest()?))).collect()
     }
 }
 
@@ -239,18 +240,14 @@ impl Guests {
         main_pid: Option<u32>,
         argv: Vec<String>,
     ) -> Result<(u8, String), LinkError> {
-        let handle = self
-            .running()
-            .get(vm)
-            .filter(|guest| guest.main_pid == main_pid)
-            .map(|guest| guest.handle.clone());
-        let mut handle = handle.ok_or(LinkError::NotConnected)?;
-        let connected = async { handle.client.wait_for(Option::is_some).await.ok()?.clone() };
-        let client = tokio::time::timeout(CONNECT_TIMEOUT, connected).await.ok().flatten();
-        let result = execute(client.ok_or(LinkError::NotConnected)?, argv).await;
-        result
-            .and_then(|output| output.ok_or_else(|| io::Error::other("it refused a command")))
-            .map_err(LinkError::Broken)
+        let mut handle = match self.running.lock().get(vm) {
+            Some(guest) if guest.main_pid == main_pid => guest.handle.clone(),
+            _ => return Err(LinkError::NotConnected),
+        };
+        let client = tokio::time::timeout(CONNECT_TIMEOUT, handle.connected()).await.ok().flatten();
+        let output =
+            execute(client.ok_or(LinkError::NotConnected)?, argv).await.map_err(LinkError::Broken)?;
+        output.ok_or_else(|| LinkError::Broken(io::Error::other("it refused a command")))
     }
 }
 

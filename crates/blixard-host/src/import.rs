@@ -81,13 +81,9 @@ async fn receive(
 
 async fn check_stopped(host: &Host, vm: &VmId) -> Result<(), Status> {
     if host.operations.is_busy_with(vm) {
-        let status = Status::failed_precondition(format!(
-            "cannot import a disk while an operation uses the volumes of {vm}"
-        ));
-        return Err(with_hint(
-            status,
-            &format!("try again when `blixard operation list {vm}` shows that it has ended"),
-        ));
+        let text = format!("cannot import a disk while an operation uses the volumes of {vm}");
+        let hint = format!("try again when `blixard operation list {vm}` shows that it has ended");
+        return Err(with_hint(Status::failed_precondition(text), &hint));
     }
     let units = host.units.observe_vms([vm.clone()].into()).await;
     if units.map_err(|error| Status::unavailable(chain(&error)))?.is_empty() {
@@ -119,13 +115,12 @@ mod tests {
 
     use blixard_api::hint::hint_of;
     use blixard_api::v1::import_volume_request::End;
-    use blixard_core::ports::units::{ObservedUnit, UnitState};
     use blixard_fakes::units::FakeUnits;
     use blixard_fakes::volumes::FakeVolumes;
     use tonic::Code;
 
     use super::*;
-    use crate::fixture::idle_host;
+    use crate::fixture::{active_unit, idle_host};
 
     #[derive(Default)]
     struct Node {
@@ -141,7 +136,7 @@ mod tests {
             let host = Host { units, volumes, ..idle_host(dir.path()) };
             let messages = futures_util::stream::iter(parts).map(|part| {
                 if starts(&part) {
-                    self.units.adopt(running());
+                    self.units.adopt(active_unit("db"));
                 }
                 Ok(ImportVolumeRequest { part: Some(part) })
             });
@@ -149,20 +144,7 @@ mod tests {
         }
 
         fn files(&self) -> Vec<String> {
-            self.volumes.files(&running().vm)
-        }
-    }
-
-    fn running() -> ObservedUnit {
-        ObservedUnit {
-            vm: "db".parse().unwrap(),
-            epoch: None,
-            generation: None,
-            state: UnitState::Active,
-            last_exit: None,
-            restarts: 0,
-            main_pid: Some(1),
-            environment: [].into(),
+            self.volumes.files(&active_unit("db").vm)
         }
     }
 

@@ -112,6 +112,12 @@ pub struct AccessError {
     pub reason: String,
 }
 
+impl From<AccessError> for tonic::Status {
+    fn from(error: AccessError) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
 /// Connects to the leader's host service.
 #[async_trait]
 pub trait ServerAccess: Send + Sync + 'static {

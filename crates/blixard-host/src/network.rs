@@ -189,10 +189,8 @@ impl Shared {
             }
             let request = AnnounceTunnelRequest { key, port: port.into(), report: None };
             if let Ok(Err(status)) = timeout(servers.timeout(CALL_TIMEOUT), send(servers, request)).await {
-                tracing::warn!(
-                    reason = status.message(),
-                    "cannot announce this host's WireGuard key; retrying"
-                );
+                let reason = status.message();
+                tracing::warn!(reason, "cannot announce this host's WireGuard key; retrying");
             }
         }
     }
@@ -229,7 +227,7 @@ impl Shared {
 }
 
 async fn send(servers: &dyn ServerAccess, request: AnnounceTunnelRequest) -> Result<(), Status> {
-    let mut leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut leader = servers.connect().await?;
     leader.announce_tunnel(request).await.map(drop)
 }
 
@@ -256,7 +254,7 @@ async fn receive(
     wanted: &watch::Sender<Option<NetworkMap>>,
     is_revoked: &AtomicBool,
 ) -> Result<(), Status> {
-    let leader = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let leader = servers.connect().await?;
     // The whole map is one message, which exceeds tonic's default limit in a large cluster.
     let mut leader = leader.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let opened = timeout(servers.timeout(CALL_TIMEOUT), leader.watch_network(WatchNetworkRequest {})).await;
@@ -286,21 +284,11 @@ impl HostNetworkService for ClusterNetwork {
         };
         let wait = async {
             // `shared` owns the senders, so neither wait fails.
-            drop(
-                shared
-                    .applied
-                    .subscribe()
-                    .wait_for(|applied| applied.error.is_none() && is_current(&applied.map))
-                    .await,
-            );
+            let has_rules = |applied: &Applied| applied.error.is_none() && is_current(&applied.map);
+            drop(shared.applied.subscribe().wait_for(has_rules).await);
             if shared.proxy.is_some() {
-                drop(
-                    shared
-                        .serving
-                        .subscribe()
-                        .wait_for(|serving| serving.as_ref().is_some_and(|serving| is_current(&serving.map)))
-                        .await,
-                );
+                let mut serving = shared.serving.subscribe();
+                drop(serving.wait_for(|now| now.as_ref().is_some_and(|now| is_current(&now.map))).await);
             }
         };
         Ok(Response::new(AwaitRoutesResponse { ready: timeout(ROUTES_TIMEOUT, wait).await.is_ok() }))

@@ -181,9 +181,8 @@ impl<Key: Ord + Clone, Order: PartialEq + Clone> Duties<Key, Order> {
         let changed = self.0.extract_if(.., |key, (order, _)| orders.get(key) != Some(order));
         changed.for_each(|(_, (_, handle))| handle.abort());
         for (key, order) in orders {
-            self.0
-                .entry(key.clone())
-                .or_insert_with(|| (order.clone(), tasks.spawn(work(key.clone(), order.clone()))));
+            let start = || (order.clone(), tasks.spawn(work(key.clone(), order.clone())));
+            self.0.entry(key.clone()).or_insert_with(start);
         }
     }
 }
@@ -204,10 +203,8 @@ impl Runner {
         });
         for vm in vms {
             let operation = orders.operations.get(&vm).cloned();
-            self.start(
-                vm.clone(),
-                Wanted { keeps_backup: operation.is_some() || orders.backed_up.contains(&vm), operation },
-            );
+            let keeps_backup = operation.is_some() || orders.backed_up.contains(&vm);
+            self.start(vm, Wanted { operation, keeps_backup });
         }
         let Self { worker, tasks, .. } = self;
         self.rbd_deletions
@@ -220,9 +217,8 @@ impl Runner {
         };
         for key in orders.deleted_snapshots.iter().filter(|(vm, _)| is_free(vm)) {
             let (worker, (vm, snapshot)) = (self.worker.clone(), key.clone());
-            self.deletions
-                .entry(key.clone())
-                .or_insert_with(|| self.tasks.spawn(worker.delete_snapshot(vm, snapshot)));
+            let start = || self.tasks.spawn(worker.delete_snapshot(vm, snapshot));
+            self.deletions.entry(key.clone()).or_insert_with(start);
         }
     }
 
@@ -238,9 +234,8 @@ impl Runner {
         let task_turn = Arc::clone(&turn);
         let handle = self.tasks.spawn(async move {
             let _turn = task_turn.lock().await;
-            if let Err(error) =
-                worker.copies.tidy(id.clone(), operation.as_ref().map(|order| order.key), keeps_backup).await
-            {
+            let kept = operation.as_ref().map(|order| order.key);
+            if let Err(error) = worker.copies.tidy(id.clone(), kept, keeps_backup).await {
                 tracing::warn!(vm = %id, error = chain(&error), "cannot remove the files of an operation");
             }
             let Some(order) = operation else { return };
@@ -249,11 +244,8 @@ impl Runner {
                 (Some(Step::Receive(part)), Some(mover)) => worker.receive(mover, &id, &order, part).await,
                 (Some(Step::Transfer(part)), Some(mover)) => worker.transfer(mover, &id, &order, part).await,
                 (Some(Step::Offer { peer, .. }), Some(mover)) => {
-                    let _offer = mover.links.expect(
-                        order.key.operation,
-                        *peer,
-                        mover.moves.offer(Job::new(&id, &order)),
-                    );
+                    let offer = mover.moves.offer(Job::new(&id, &order));
+                    let _reception = mover.links.expect(order.key.operation, *peer, offer);
                     std::future::pending::<()>().await;
                 }
                 (Some(_), _) => worker.run_phase(id, order).await,
@@ -303,7 +295,6 @@ impl Worker {
 }
 
 async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    tokio::time::timeout(CALL_TIMEOUT, call)
-        .await
-        .unwrap_or_else(|_| Err(Status::unavailable("no server responds")))
+    let result = tokio::time::timeout(CALL_TIMEOUT, call).await;
+    result.unwrap_or_else(|_| Err(Status::unavailable("no server responds")))
 }

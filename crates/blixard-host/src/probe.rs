@@ -24,7 +24,7 @@ pub struct NetworkProbe;
 #[async_trait]
 impl HealthProbe for NetworkProbe {
     async fn check(&self, check: Check) -> Result<CheckPass, CheckFailure> {
-        ask(&check).await.map_err(|reason| CheckFailure { check: describe(&check.target), reason })
+        run(&check).await.map_err(|reason| CheckFailure { check: describe(&check.target), reason })
     }
 }
 
@@ -39,7 +39,7 @@ fn describe(target: &CheckTarget) -> String {
     }
 }
 
-async fn ask(Check { target, options }: &Check) -> Result<CheckPass, String> {
+async fn run(Check { target, options }: &Check) -> Result<CheckPass, String> {
     let deadline = Instant::now() + CHECK_TIMEOUT;
     match target {
         CheckTarget::Tcp { address } => before(deadline, connect(address)).await.map(|_| CheckPass::Answered),

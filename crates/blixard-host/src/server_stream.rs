@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_api::hint::hint_of;
 use blixard_api::reason::is_revoked;
 use blixard_api::v1::host_service_client::HostServiceClient;
 use blixard_api::v1::{Hello, HostMessage, ServerMessage, host_message, server_message};
@@ -63,6 +64,16 @@ enum Ended {
     Refused,
     /// Another daemon has registered with the cluster as this node.
     Replaced,
+}
+
+/// Whether a call has failed because no server responded, or the cluster has no quorum.
+pub(crate) fn is_transient(status: &Status) -> bool {
+    status.code() == tonic::Code::Unavailable || std::error::Error::source(status).is_some()
+}
+
+pub(crate) fn text_with_hint(status: &Status) -> String {
+    let hint = hint_of(status).map_or_default(|hint| format!("; {hint}"));
+    format!("{}{hint}", status.message())
 }
 
 /// Keeps a stream to the leader open until the agent stops.
@@ -155,24 +166,17 @@ async fn listen(mut answers: Streaming<ServerMessage>, events: &mpsc::Sender<Lin
 type Opened = (mpsc::Sender<HostMessage>, Streaming<ServerMessage>);
 
 async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, Status> {
-    let greeted = async {
-        let client = servers.connect().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        greet(client, hello).await
-    };
-    tokio::time::timeout(servers.timeout(OPEN_TIMEOUT), greeted)
-        .await
-        .unwrap_or_else(|_| Err(Status::unavailable("the connection timed out")))
+    let greeted = async { greet(servers.connect().await?, hello).await };
+    let opened = tokio::time::timeout(servers.timeout(OPEN_TIMEOUT), greeted).await;
+    opened.unwrap_or_else(|_| Err(Status::unavailable("the connection timed out")))
 }
 
 /// Opens a stream to the leader and sends the first message, which identifies this host.
 async fn greet(client: HostServiceClient<Channel>, hello: Hello) -> Result<Opened, Status> {
     let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let (sender, receiver) = mpsc::channel(MESSAGES_QUEUED);
-    let hello = host_message::Message::Hello(hello);
-    sender
-        .send(HostMessage { message: Some(hello) })
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
+    let hello = HostMessage { message: Some(host_message::Message::Hello(hello)) };
+    sender.send(hello).await.map_err(|error| Status::unavailable(error.to_string()))?;
     let answers = client.attend(ReceiverStream::new(receiver)).await?.into_inner();
     Ok((sender, answers))
 }
@@ -186,16 +190,13 @@ mod tests {
         AnnounceTunnelRequest, AnnounceTunnelResponse, AssignmentSet, Grant, NetworkMapChange, Retained,
         WatchNetworkRequest, grant,
     };
-
     use futures_util::stream::BoxStream;
-    use tokio::net::TcpListener;
     use tokio::task::JoinSet;
-    use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::transport::{Endpoint, Server};
+    use tonic::service::Routes;
     use tonic::{Request, Response, Status};
 
     use super::*;
-    use crate::AccessError;
+    use crate::{AccessError, fixture};
 
     /// A server that sends this grant immediately.
     struct Granting(Grant);
@@ -230,13 +231,8 @@ mod tests {
     }
 
     /// Starts a server that sends one grant. It runs until the returned set is dropped.
-    async fn serve(granted: Grant) -> (JoinSet<Result<(), tonic::transport::Error>>, Channel) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
-        let server = Server::builder().add_service(HostServiceServer::new(Granting(granted)));
-        let mut serving = JoinSet::new();
-        serving.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        (serving, Endpoint::from_shared(address).unwrap().connect().await.unwrap())
+    async fn serve(granted: Grant) -> (JoinSet<()>, Channel) {
+        fixture::serve(Routes::new(HostServiceServer::new(Granting(granted)))).await
     }
 
     /// A leader that hangs if there is no channel, and a signal for a leader change.
@@ -269,7 +265,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reconnects_are_fast_for_two_seconds_then_slower() {
         let (dir, (asks, mut asked)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
-        let host = Host { servers: Arc::new(Electing(asks)), ..crate::fixture::idle_host(dir.path()) };
+        let host = Host { servers: Arc::new(Electing(asks)), ..fixture::idle_host(dir.path()) };
         let ((events, _heard), mut link) = (mpsc::channel(1), JoinSet::new());
         link.spawn(run(host, events, Arc::default()));
         let begun = tokio::time::Instant::now();
@@ -280,7 +276,7 @@ mod tests {
     }
 
     async fn attended(leader: &Leader, events: mpsc::Sender<LinkEvent>) -> Ended {
-        attend(leader, None, &mut crate::fixture::hello(), &events, &Notify::new()).await
+        attend(leader, None, &mut fixture::hello(), &events, &Notify::new()).await
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,13 +3,13 @@
 //! A guest's files are removed only on request. Otherwise only empty directories are removed.
 
 use std::collections::BTreeSet;
-use std::io::{Error, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use blixard_model::{VmId, chain};
 
-use crate::files::Files;
+use crate::files::{Files, ignore_missing};
 
 /// The VMs that have a state directory. Unreadable directories are skipped until the next daemon start.
 pub(crate) async fn all(files: Files<'_>) -> BTreeSet<VmId> {
@@ -58,7 +58,9 @@ pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
             tracing::info!(%vm, state_dir, "keeping the state directory of a VM that left this host");
         }
-        Err(error) => warn_not_removed(vm, &state_dir, &error),
+        Err(error) => {
+            tracing::warn!(%vm, state_dir, error = chain(&error), "cannot remove the VM's state directory");
+        }
     }
 }
 
@@ -66,18 +68,11 @@ pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
 pub(crate) async fn remove(files: Files<'_>, vm: &VmId) -> std::io::Result<()> {
     let state_dir = files.layout.vm_state_dir(vm);
     let dir = state_dir.clone();
-    match files.blocking(move || std::fs::remove_dir_all(dir)).await {
-        Ok(()) => {
-            tracing::info!(%vm, state_dir, "removed the VM's files as requested");
-            Ok(())
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+    let removed = files.blocking(move || std::fs::remove_dir_all(dir)).await;
+    if removed.is_ok() {
+        tracing::info!(%vm, state_dir, "removed the VM's files as requested");
     }
-}
-
-fn warn_not_removed(vm: &VmId, state_dir: &str, error: &Error) {
-    tracing::warn!(%vm, state_dir, error = chain(error), "cannot remove the VM's state directory");
+    ignore_missing(removed)
 }
 
 #[cfg(test)]
@@ -102,8 +97,8 @@ mod tests {
             std::fs::create_dir_all(dir.path().join(path)).unwrap();
         }
         std::fs::write(dir.path().join("vms/file"), "").unwrap();
-        let homes = all(files(&layout(dir.path()))).await;
-        assert_eq!(homes, ["default/web", "shop/db-1"].map(|vm| vm.parse().unwrap()).into());
+        let vms = all(files(&layout(dir.path()))).await;
+        assert_eq!(vms, ["default/web", "shop/db-1"].map(|vm| vm.parse().unwrap()).into());
         assert_eq!(all(files(&layout(&dir.path().join("gone")))).await, BTreeSet::new());
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::host::reconcile::{self, Action, Prefetch, Work};
+use blixard_core::ports::units::ObservedUnit;
 use blixard_core::time::{BootMillis, UnixMillis};
 use blixard_model::VmId;
 use tokio::time::Instant;
@@ -28,22 +29,20 @@ impl Agent {
         let now = self.host.clock.boot();
         let wanted =
             granted.assignments.iter().filter(|(_, assignment)| matches!(assignment.intent, Intent::Run(_)));
-        let stopped = wanted
-            .map(|(vm, _)| vm)
-            .filter(|vm| !self.units.get(*vm).is_some_and(blixard_core::ports::units::ObservedUnit::is_up));
+        let is_up = |vm: &VmId| self.units.get(vm).is_some_and(ObservedUnit::is_up);
+        let stopped = wanted.map(|(vm, _)| vm).filter(|vm| !is_up(vm));
         self.host.stopped.send_replace(stopped.cloned().collect());
         let plan = reconcile::plan(granted, &self.units, &self.slots, now);
         self.plan_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
         let mut cleanups = Vec::new();
         self.slots.retain(|vm, slot| {
             let unit = self.units.get(vm);
+            let running = unit.and_then(|unit| unit.generation);
             match granted.assignments.get(vm).map(|assignment| &assignment.intent) {
                 Some(Intent::Kill) => slot.cancel(Task::Shutdown),
                 // A guest that is about to be replaced keeps its own expectations.
                 Some(Intent::Run(run))
-                    if unit.and_then(|unit| unit.generation).is_some_and(|generation| {
-                        generation == run.generation || Some(generation) == run.continues
-                    }) =>
+                    if running.is_some() && [Some(run.generation), run.continues].contains(&running) =>
                 {
                     slot.expectations.send_replace(run.expectations.clone());
                 }
@@ -105,10 +104,8 @@ impl Agent {
                 slot.started_at = Some(host.clock.wall());
                 let cancel = slot.begin(Task::Start);
                 let lease = self.lease_for_start(vm, now);
-                self.spawn(
-                    vm,
-                    start(host, vm.clone(), StartOrder { epoch, run: *run, lease, cancel, is_reserved }),
-                );
+                let order = StartOrder { epoch, run: *run, lease, cancel, is_reserved };
+                self.spawn(vm, start(host, vm.clone(), order));
             }
             Action::Activate { epoch } => self.spawn_busy(vm, activate(host, vm.clone(), epoch)),
             Action::Switch { epoch, run, record } => {

@@ -109,10 +109,8 @@ impl Agent {
 
     /// Ends the checks of VMs whose verdict an observation has reset, because the hypervisor exited.
     pub(super) fn end_obsolete_checks(&mut self) {
-        self.slots
-            .values_mut()
-            .filter(|slot| slot.memory.checks == Checks::NotAsked)
-            .for_each(VmSlot::end_checks);
+        let obsolete = self.slots.values_mut().filter(|slot| slot.memory.checks == Checks::NotAsked);
+        obsolete.for_each(VmSlot::end_checks);
     }
 
     /// Handles all finished tasks, so that one plan covers them. Returns whether a verdict changed.

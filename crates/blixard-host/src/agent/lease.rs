@@ -79,7 +79,7 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     {
         held = Err(failed(source));
     }
-    let reading = reading.filter(|_| until != Until::Endless);
+    let reading = if until == Until::Endless { None } else { reading };
     if let Err(error) = clocks::save(host.files(), reading).await {
         // Failing to save the clock reading is not fatal: the next daemon uses an older one.
         tracing::debug!(error = chain(&error), "cannot save the clock reading for the next daemon");
@@ -134,8 +134,11 @@ impl Agent {
 
     /// Sends the newest lease deadline to the lease watchdog, unless an update is in flight.
     fn feed(&mut self) {
-        let Some(until) = order(self.gate.term()).filter(|_| self.lease.feeding.is_empty()) else { return };
-        self.lease.feeding.spawn(feed(self.host.clone(), until, self.lease.watch.reading()));
+        if self.lease.feeding.is_empty()
+            && let Some(until) = order(self.gate.term())
+        {
+            self.lease.feeding.spawn(feed(self.host.clone(), until, self.lease.watch.reading()));
+        }
     }
 
     pub(super) fn on_fed(&mut self, fed: Option<Fed>) {
@@ -178,7 +181,10 @@ impl Agent {
         for (vm, VmSlot { memory, .. }) in &mut self.slots {
             let kept = self.units.get(vm).is_some_and(|unit| !self.lease.host.has_ended(unit));
             let granted = self.gate.assignments().and_then(|set| set.assignments.get(vm));
-            if let Some(started) = memory.running.filter(|_| !kept && granted.is_some_and(may_stop)) {
+            if !kept
+                && granted.is_some_and(may_stop)
+                && let Some(started) = memory.running
+            {
                 memory.fenced = Some(started.epoch);
             }
         }
@@ -218,7 +224,7 @@ impl Agent {
     pub(super) fn fenced_by(&self) -> Option<Revision> {
         let leaseless = self.slots.values().filter(|slot| slot.is_leaseless).map(|slot| slot.memory.work);
         let fences = self.observation.is_valid && self.lease.host.fences(&self.units, leaseless);
-        self.gate.holds().filter(|_| fences).map(|(_, revision)| revision)
+        if fences { self.gate.holds().map(|(_, revision)| revision) } else { None }
     }
 
     /// Whether the clock is reliable enough to renew the lease, which counts from the time a heartbeat is sent (lease

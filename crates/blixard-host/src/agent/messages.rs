@@ -22,10 +22,8 @@ impl Agent {
             }
             LinkEvent::Message(server_message::Message::Grant(mut grant)) => {
                 self.unanswered = None;
-                let recorded = std::mem::take(&mut grant.recorded).into_iter();
-                for HostReport { vm, epoch, report, .. } in
-                    recorded.filter_map(|report| decode_host_report(report).ok())
-                {
+                let recorded = std::mem::take(&mut grant.recorded).into_iter().map(decode_host_report);
+                for HostReport { vm, epoch, report, .. } in recorded.flatten() {
                     let memory = &mut self.slot(&vm).memory;
                     if let Some(report) = memory.accept_diagnosis(epoch, report) {
                         memory.recorded = Some((epoch, report));
@@ -41,9 +39,7 @@ impl Agent {
             }
             LinkEvent::Message(server_message::Message::News(_)) => self.send_heartbeat(),
             LinkEvent::Message(server_message::Message::ReportAnswer(answer)) => {
-                let Some((vm, epoch, report)) = self.reports.open.remove(&answer.sequence) else {
-                    return;
-                };
+                let Some((vm, epoch, report)) = self.reports.open.remove(&answer.sequence) else { return };
                 if !answer.refusal.is_empty() {
                     // The cluster state has changed. Wait for the next heartbeat reply, because the current VM
                     // assignments are stale.
@@ -141,12 +137,11 @@ fn add_upgrade_hints(grant: &mut Grant, host: &str) {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Unreadable};
+    use blixard_core::fencing::assignment::{Assignment, Unreadable};
     use blixard_core::fencing::grant::HostTimings;
-    use blixard_model::{Incarnation, Revision};
 
     use super::*;
-    use crate::fixture::idle_host;
+    use crate::fixture::{first_grant, idle_host};
 
     #[tokio::test(start_paused = true)]
     async fn first_grant_sets_next_heartbeat_interval() {
@@ -155,15 +150,8 @@ mod tests {
         let (server, _sent) = tokio::sync::mpsc::channel(8);
         agent.on_link(LinkEvent::Up(server));
 
-        agent.on_grant(Grant {
-            n: 1,
-            term: 1,
-            incarnation: Incarnation(1),
-            revision: Revision(1),
-            lease_ms: Some(2000),
-            pace: HostTimings { heartbeat_ms: 300, grace_ms: 500, restart_lease_ms: 9000 },
-            content: GrantContent::Whole(AssignmentSet::default()),
-        });
+        let pace = HostTimings { heartbeat_ms: 300, grace_ms: 500, restart_lease_ms: 9000 };
+        agent.on_grant(Grant { lease_ms: Some(2000), pace, ..first_grant([].into()) });
 
         assert_eq!((agent.heartbeat_at - Instant::now()).as_millis(), 300);
     }
@@ -172,16 +160,7 @@ mod tests {
     fn unreadable_assignment_gets_upgrade_hint() {
         let vm: VmId = "web".parse().unwrap();
         let intent = Intent::Unreadable(Unreadable { generation: None, reason: "spec: schema 9".to_owned() });
-        let assignments = [(vm.clone(), Assignment { epoch: Epoch(1), intent })].into();
-        let mut grant = Grant {
-            n: 1,
-            term: 1,
-            incarnation: Incarnation(1),
-            revision: Revision(1),
-            lease_ms: None,
-            pace: HostTimings::default(),
-            content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
-        };
+        let mut grant = first_grant([(vm.clone(), Assignment { epoch: Epoch(1), intent })].into());
         add_upgrade_hints(&mut grant, "n3");
         let GrantContent::Whole(set) = grant.content else { panic!() };
         let Intent::Unreadable(what) = &set.assignments[&vm].intent else { panic!() };

@@ -191,12 +191,9 @@ impl Agent {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::ports::units::UnitState;
-    use blixard_model::{Epoch, GenerationNumber};
-
     use super::*;
     use crate::execute::Outcome;
-    use crate::fixture::idle_host;
+    use crate::fixture::{active_unit, idle_host};
 
     fn vm(name: &str) -> VmId {
         name.parse().unwrap()
@@ -237,17 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut agent = Agent::new(idle_host(dir.path()), Arc::default());
         let observed = |scope, units| Some(Observed { scope, units: Ok((units, BTreeMap::new())) });
-        let unit = ObservedUnit {
-            vm: vm("a"),
-            epoch: Some(Epoch(1)),
-            generation: Some(GenerationNumber(1)),
-            state: UnitState::Active,
-            last_exit: None,
-            restarts: 0,
-            main_pid: Some(100),
-            environment: BTreeMap::new(),
-        };
-        agent.on_observed(observed(Scope::All, vec![unit]));
+        agent.on_observed(observed(Scope::All, vec![active_unit("a")]));
         assert!(agent.slot(&vm("a")).memory.running.is_some());
 
         agent.on_outcomes(Ok((vm("a"), Outcome::Stopped)));

@@ -61,12 +61,12 @@ impl Agent {
             return;
         }
         self.pauses.at = Instant::now() + POLL_INTERVAL;
-        let suspects = self.units.iter().filter(|(vm, unit)| {
-            self.slots
-                .get(*vm)
-                .is_some_and(|slot| slot.memory.may_be_paused() && !awaits_activation(unit, &slot.memory))
-        });
-        let guests: Vec<_> = suspects.filter_map(|(_, unit)| self.suspect(unit)).collect();
+        let may_be_paused = |unit: &&ObservedUnit| {
+            let memory = self.slots.get(&unit.vm).map(|slot| &slot.memory);
+            memory.is_some_and(|memory| memory.may_be_paused() && !awaits_activation(unit, memory))
+        };
+        let guests: Vec<_> =
+            self.units.values().filter(may_be_paused).filter_map(|unit| self.suspect(unit)).collect();
         if guests.is_empty() {
             return;
         }
@@ -94,8 +94,8 @@ impl Agent {
         let mut changed = false;
         for Polled { vm, pid, pause } in found {
             let is_same_run = self.units.get(&vm).is_some_and(|unit| unit.main_pid == pid);
-            let Some(slot) = self.slots.get_mut(&vm).filter(|_| is_same_run) else { continue };
-            if slot.memory.record_pause(pause, now) {
+            let Some(slot) = self.slots.get_mut(&vm) else { continue };
+            if is_same_run && slot.memory.record_pause(pause, now) {
                 if let Some(cause) = pause {
                     tracing::warn!(%vm, %cause, "guest is paused");
                 } else {
@@ -168,6 +168,7 @@ mod tests {
     use blixard_fakes::hypervisor::FakeHypervisor;
 
     use super::*;
+    use crate::fixture::idle_host;
 
     /// An attachment repairs the disk.
     struct Ceph(FakeHypervisor);
@@ -193,10 +194,8 @@ mod tests {
         hypervisor.set_disk_broken(&guest.vm, true);
         let assignment = Assignment { epoch: blixard_model::Epoch(1), intent: Intent::Run(Box::new(run)) };
         let suspect = Suspect { guest, pid: None, in_ceph: Some((assignment, true)) };
-        let mut host = Host {
-            hypervisor: Arc::new(hypervisor.clone()),
-            ..crate::fixture::idle_host("/nonexistent".as_ref())
-        };
+        let mut host =
+            Host { hypervisor: Arc::new(hypervisor.clone()), ..idle_host("/nonexistent".as_ref()) };
         assert_eq!(resume_if_possible(&host, &suspect).await, Ok(Some(Pause::DiskError)));
         host.rbd = Some(Arc::new(Ceph(hypervisor)));
         assert_eq!(resume_if_possible(&host, &suspect).await, Ok(None));
@@ -206,10 +205,7 @@ mod tests {
     async fn guest_resumes_once_there_is_space() {
         let hypervisor = FakeHypervisor::default();
         let guest = RunningGuest { vm: "web".parse().unwrap(), directory: String::new() };
-        let host = Host {
-            hypervisor: Arc::new(hypervisor.clone()),
-            ..crate::fixture::idle_host("/nonexistent".as_ref())
-        };
+        let host = Host { hypervisor: Arc::new(hypervisor.clone()), ..idle_host("/nonexistent".as_ref()) };
         let suspect = Suspect { guest: guest.clone(), pid: None, in_ceph: None };
         for (is_full, expected) in [(true, Some(Pause::DiskFull)), (false, None)] {
             hypervisor.set_disk_full(&guest.vm, is_full);

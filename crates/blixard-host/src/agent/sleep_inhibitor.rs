@@ -52,10 +52,8 @@ impl Agent {
             Ok(Err(error)) => {
                 self.sleep_lock.retry_at = Some(Instant::now() + RETRY_DELAY);
                 if !std::mem::replace(&mut self.sleep_lock.warned, true) {
-                    tracing::warn!(
-                        error = chain(&error),
-                        "cannot inhibit sleep; do not suspend this host while it runs VMs"
-                    );
+                    let error = chain(&error);
+                    tracing::warn!(error, "cannot inhibit sleep; do not suspend this host while it runs VMs");
                 }
             }
             Err(error) => tracing::error!(%error, "the sleep inhibitor task panicked"),
@@ -75,25 +73,14 @@ fn must_stay_awake<'a>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use blixard_core::ports::units::UnitState;
     use blixard_core::time::BootMillis;
 
     use super::*;
+    use crate::fixture::active_unit;
 
     fn unit(variables: &[&str]) -> ObservedUnit {
         let variables = variables.iter().map(|&name| (name.to_owned(), "1".to_owned()));
-        ObservedUnit {
-            vm: "web".parse().unwrap(),
-            epoch: None,
-            generation: None,
-            state: UnitState::Active,
-            last_exit: None,
-            restarts: 0,
-            main_pid: None,
-            environment: variables.collect::<BTreeMap<_, _>>(),
-        }
+        ObservedUnit { environment: variables.collect(), ..active_unit("web") }
     }
 
     #[test]

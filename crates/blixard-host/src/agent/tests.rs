@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent};
-use blixard_core::fencing::grant::{Grant, GrantContent, HostTimings};
+use blixard_core::fencing::assignment::{Assignment, Intent};
+use blixard_core::fencing::grant::Grant;
 use blixard_core::host::reconcile::{Action, Ended, Exit, StopCause, VmFiles};
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::units::{
     GracefulStop, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
 use blixard_fakes::units::{FakeUnits, Operation};
+use blixard_model::GenerationNumber;
 use blixard_model::unit::{RunUnitName, StopUnitName};
-use blixard_model::{GenerationNumber, Incarnation, Revision};
 
 use super::*;
-use crate::fixture::{idle_host, order};
+use crate::fixture::{first_grant, idle_host, order};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -38,11 +38,8 @@ impl UnitManager for HungGuest {
 
     async fn shutdown(&self, _: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
         let stopped = tokio::time::timeout(STOP_TIMEOUT, self.stopped.notified()).await;
-        Ok(if stopped.is_ok() {
-            ShutdownOutcome::Ended
-        } else {
-            ShutdownOutcome::Runs { reason: "timeout".to_owned() }
-        })
+        let runs = ShutdownOutcome::Runs { reason: "timeout".to_owned() };
+        Ok(if stopped.is_ok() { ShutdownOutcome::Ended } else { runs })
     }
 
     async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
@@ -78,15 +75,7 @@ fn graceful_shutdown(vm: &VmId) -> Action {
 /// Gives the agent these assignments, and lets it plan.
 fn grant(agent: &mut Agent, assignments: BTreeMap<VmId, Assignment>) {
     let now = agent.host.clock.boot();
-    let grant = Grant {
-        n: agent.gate.next_heartbeat(now),
-        term: 1,
-        incarnation: Incarnation(1),
-        revision: Revision(1),
-        lease_ms: None,
-        pace: HostTimings::default(),
-        content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
-    };
+    let grant = Grant { n: agent.gate.next_heartbeat(now), ..first_grant(assignments) };
     agent.gate.take(grant, now).unwrap();
     agent.observation.is_valid = true;
     agent.plan();

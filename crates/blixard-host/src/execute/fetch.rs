@@ -54,15 +54,11 @@ async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(),
     let held = fetched?;
     let rooted = closure::prepare(host, vm, *generation, closure).await?;
     drop(held);
-    match rooted {
-        Rooted::Yes => {
-            tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched closure");
-            Ok(())
-        }
-        Rooted::Missing => {
-            Err(HostFailure("the closure is missing from the store after the fetch".to_owned()))
-        }
+    if rooted == Rooted::Missing {
+        return Err(HostFailure("the closure is missing from the store after the fetch".to_owned()));
     }
+    tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched closure");
+    Ok(())
 }
 
 /// Logs the progress of a closure fetch in steps of 10%.

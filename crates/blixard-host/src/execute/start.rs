@@ -117,9 +117,8 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     }
     volumes::attach(host, vm, *epoch, run, lease.is_some()).await?;
     let new_volumes = volumes::prepare(host, vm, *epoch, run).await?;
-    unit::start(host.units.as_ref(), unit, cancel)
-        .await
-        .map_err(|error| StartFailure::of_unit(&error, new_volumes))
+    let started = unit::start(host.units.as_ref(), unit, cancel).await;
+    started.map_err(|error| StartFailure::of_unit(&error, new_volumes))
 }
 
 /// Why a VM failed to start.

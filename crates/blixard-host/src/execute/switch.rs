@@ -118,21 +118,18 @@ impl Switch {
     async fn command(&self, arguments: &[&str]) -> Result<Option<(u8, String)>> {
         let argv = [PROGRAM].iter().chain(arguments).map(|&word| word.to_owned()).collect();
         let deadline = Duration::from_millis(self.run.spec.health.deadline_ms);
-        let result = unless_cancelled(
-            &self.cancel,
-            timeout(deadline, self.host.guests.run(&self.vm, self.record.main_pid, argv)),
-        )
-        .await;
+        let run = timeout(deadline, self.host.guests.run(&self.vm, self.record.main_pid, argv));
+        let result = unless_cancelled(&self.cancel, run).await;
         result.ok_or_else(|| Error::other("the VM is stopping"))?.ok().transpose().map_err(Error::other)
     }
 }
 
 /// Returns a file of the store and its size. A flake chooses the path, so a link must not lead to a file of the host.
 fn open(path: &str) -> Result<(File, u64)> {
-    let is_plain = std::fs::canonicalize(path)? == Path::new(path) && Path::new(path).is_file();
-    let file = is_plain
-        .then(|| File::open(path))
-        .ok_or_else(|| Error::other(format!("{path} is not a regular file")))??;
+    if std::fs::canonicalize(path)? != Path::new(path) || !Path::new(path).is_file() {
+        return Err(Error::other(format!("{path} is not a regular file")));
+    }
+    let file = File::open(path)?;
     let size = file.metadata()?.len();
     Ok((file, size))
 }

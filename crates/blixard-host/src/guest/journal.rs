@@ -88,12 +88,8 @@ impl Journals {
         let remove = move || {
             let list = |path: PathBuf| std::fs::read_dir(path).into_iter().flatten().flatten();
             for file in list(directory).flat_map(|tenant| list(tenant.path())) {
-                let age = file
-                    .metadata()
-                    .and_then(|metadata| metadata.modified())
-                    .ok()
-                    .and_then(|at| at.elapsed().ok());
-                if age.is_some_and(|age| age > RETENTION) {
+                let modified = file.metadata().and_then(|metadata| metadata.modified());
+                if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > RETENTION)) {
                     let _ = std::fs::remove_file(file.path());
                 }
             }
@@ -162,11 +158,8 @@ impl Writer<'_> {
     /// Opens the current file, after replacing the older file with it if it is full.
     async fn open(&mut self) -> io::Result<File> {
         let [older, current] = self.journals.paths(self.vm)?;
-        tokio::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(current.parent().unwrap_or(&current))
-            .await?;
+        let dir = current.parent().unwrap_or(&current);
+        tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).await?;
         self.size = tokio::fs::metadata(&current).await.map_or(0, |metadata| metadata.len());
         if self.size >= FILE_MAX {
             tokio::fs::rename(&current, older).await?;
@@ -187,14 +180,8 @@ mod tests {
         let mut writer = journals.writer(&vm).await.unwrap();
         for number in 1..=2500 {
             let (unit, identifier, text) = ("a.service".to_owned(), String::new(), "x".repeat(5000));
-            let entry = JournalEntry {
-                cursor: format!("c{number}"),
-                at_ms: 0,
-                unit,
-                identifier,
-                text,
-                priority: None,
-            };
+            let cursor = format!("c{number}");
+            let entry = JournalEntry { cursor, at_ms: 0, unit, identifier, text, priority: None };
             writer.append(entry, 1).await.unwrap();
         }
         let records = journals.read(&vm).await.unwrap();

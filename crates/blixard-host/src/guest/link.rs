@@ -113,12 +113,10 @@ pub(super) async fn connect_nofollow(path: PathBuf) -> io::Result<UnixStream> {
     let open = move || -> io::Result<_> {
         let socket =
             rustix::fs::open(&path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
-        let is_socket = FileType::from_raw_mode(rustix::fs::fstat(&socket)?.st_mode) == FileType::Socket;
-        if is_socket {
-            Ok(socket)
-        } else {
-            Err(io::Error::other(format!("{} is not a socket", path.display())))
+        if FileType::from_raw_mode(rustix::fs::fstat(&socket)?.st_mode) != FileType::Socket {
+            return Err(io::Error::other(format!("{} is not a socket", path.display())));
         }
+        Ok(socket)
     };
     let socket = tokio::task::spawn_blocking(open).await??;
     UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await

@@ -127,19 +127,15 @@ mod tests {
             [("", Some(3)), ("nginx.service", Some(6)), ("a.mount", Some(4)), ("\u{1b}[2J.service", None)];
         let stored = (0..).zip(entries).map(|(number, (unit, priority))| {
             let mut entry = json!({ "cursor": "", "at_ms": 0, "unit": unit, "identifier": "", "text": "" });
-            entry
-                .as_object_mut()
-                .unwrap()
-                .extend(priority.map(|priority| ("priority".to_owned(), json!(priority))));
+            if let Some(priority) = priority {
+                entry["priority"] = json!(priority);
+            }
             Record { number, generation: 1, entry: serde_json::from_value(entry).unwrap() }
         });
         let units = units.iter().map(|&unit| unit.to_owned()).collect();
         let filter = Filter::new(JournalQuery { units, max_priority, ..JournalQuery::default() })?;
-        Ok(filter
-            .select(&"web".parse().unwrap(), stored.collect())?
-            .iter()
-            .map(|record| record.number)
-            .collect())
+        let selected = filter.select(&"web".parse().unwrap(), stored.collect())?;
+        Ok(selected.iter().map(|record| record.number).collect())
     }
 
     #[test]

@@ -84,13 +84,11 @@ impl GuestApi {
             with_hint(Status::failed_precondition(format!("the guest agent of {vm} does not respond")), &hint)
         };
         let mut handle = self.0.handle(vm).ok_or_else(silent)?;
-        let permit = handle.sessions.try_acquire_owned().map_err(|_| {
+        let permit = handle.sessions.clone().try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(format!("{vm} already has {SESSIONS_MAX} sessions; end some of them"))
         })?;
-        let opened = timeout(CONNECT_TIMEOUT, async {
-            let client = handle.client.wait_for(Option::is_some).await.ok()?.clone()?;
-            Some(stream::open(client, request).await)
-        });
+        let opened =
+            timeout(CONNECT_TIMEOUT, async { Some(stream::open(handle.connected().await?, request).await) });
         let (sender, receiver) =
             opened.await.ok().flatten().ok_or_else(silent)?.map_err(|error| lost(vm, &error))?;
         Ok((sender, receiver, permit))
@@ -111,10 +109,8 @@ fn until_exit(
 }
 
 fn lost(vm: &VmId, error: &std::io::Error) -> Status {
-    Status::aborted(format!(
-        "lost the connection to the guest agent of {vm}: {}",
-        guest_text(&error.to_string())
-    ))
+    let reason = guest_text(&error.to_string());
+    Status::aborted(format!("lost the connection to the guest agent of {vm}: {reason}"))
 }
 
 fn request_for(operation: Option<Operation>, sparse: bool) -> Result<wire::Request, Status> {

@@ -24,8 +24,7 @@ impl Guests {
         let Some(mut handle) = self.handle(vm) else { return };
         loop {
             tokio::time::sleep(DELAY).await;
-            let connected = handle.client.wait_for(Option::is_some).await.map(|client| client.clone());
-            let Ok(Some(client)) = connected else { return };
+            let Some(client) = handle.connected().await else { return };
             match super::execute(client, ["/bin/sh", "-c", SCRIPT].map(str::to_owned).to_vec()).await {
                 Ok(Some((0, _))) => {
                     return tracing::info!(%vm, "requested the shutdown through the guest agent");

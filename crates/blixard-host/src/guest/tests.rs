@@ -2,29 +2,20 @@
 
 use std::assert_matches;
 
-use blixard_core::ports::units::UnitState;
 use blixard_guest::handshake;
 use blixard_guest::stream::{Receiver, Sender};
 use blixard_guest::wire::UnitProblem;
-use blixard_model::{Epoch, GenerationNumber};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
+use crate::fixture::active_unit;
 
 fn guests_with(directory: &Path, agent: &str) -> (Guests, VmId) {
     let (guests, vm): (_, VmId) = (Guests::default(), "web".parse().unwrap());
     let variables = [(ENV_AGENT, agent), (ENV_STATE_DIR, directory.to_str().unwrap())];
-    let unit = ObservedUnit {
-        vm: vm.clone(),
-        epoch: Some(Epoch(1)),
-        generation: Some(GenerationNumber(1)),
-        state: UnitState::Active,
-        restarts: 0,
-        main_pid: Some(1),
-        last_exit: None,
-        environment: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-    };
+    let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let unit = ObservedUnit { environment, ..active_unit("web") };
     guests.sync(&[(vm.clone(), unit)].into());
     (guests, vm)
 }
@@ -46,7 +37,7 @@ impl FakeAgent {
         let (requests, mut tasks) = (Arc::default(), JoinSet::new());
         let recorded = Arc::clone(&requests);
         tasks.spawn(async move { Self::serve(listener.accept().await.unwrap().0, replies, recorded).await });
-        guests.handle(&vm).unwrap().client.wait_for(Option::is_some).await.map(drop).unwrap();
+        guests.handle(&vm).unwrap().connected().await.unwrap();
         Self { guests, vm, requests, _tasks: tasks, _directory: directory }
     }
 
@@ -87,7 +78,7 @@ async fn report_over_vsock_socket_is_sanitized() {
         FakeAgent::serve(socket, vec![report], Arc::default()).await;
     };
     let ask = async {
-        guests.handle(&vm).unwrap().client.wait_for(Option::is_some).await.map(drop).unwrap();
+        guests.handle(&vm).unwrap().connected().await.unwrap();
         guests.health(&vm, HealthQuery::default()).await.unwrap()
     };
     let report = tokio::select! { report = ask => report, () = agent => panic!("the connection ended") };

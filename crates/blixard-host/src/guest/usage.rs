@@ -26,6 +26,7 @@ const LOAD_MAX: u32 = 999_999;
 const UNKEPT_MAX: usize = 64;
 
 /// The latest reading of one run of a guest.
+#[derive(Default)]
 pub(super) struct Usage {
     /// The name and the label of each volume, in the order of the spec. A missing label is empty.
     volumes: Vec<(VolumeName, String)>,
@@ -73,12 +74,7 @@ impl Usage {
         let pairs = volumes.split(' ').filter_map(|pair| pair.split_once('='));
         let volumes =
             pairs.filter_map(|(name, label)| Some((name.parse().ok()?, label.to_owned()))).collect();
-        Self {
-            volumes,
-            latest: Mutex::default(),
-            root: Mutex::default(),
-            request: tokio::sync::Mutex::default(),
-        }
+        Self { volumes, ..Self::default() }
     }
 
     pub(super) fn latest(&self) -> Option<GuestReading> {
@@ -131,7 +127,7 @@ impl Usage {
         let has = |disk: &Disk, label: &str| disk.label.as_deref() == Some(label);
         let is_unclaimed = |disk: &&Disk| !self.volumes.iter().any(|(_, label)| has(disk, label));
         let by_position =
-            disks.get(position).filter(|_| disks.len() == self.volumes.len()).filter(is_unclaimed);
+            if disks.len() == self.volumes.len() { disks.get(position).filter(is_unclaimed) } else { None };
         disks.iter().find(|disk| has(disk, label)).or(by_position)
     }
 }
@@ -156,11 +152,8 @@ mod tests {
         let usage = Usage::new(volumes);
         usage.record(&UsageReport { disks: disks.collect(), ..UsageReport::default() });
         let volumes = usage.latest().unwrap().volumes;
-        volumes
-            .iter()
-            .map(|(name, volume)| format!("{name}:{}", volume.used_bytes))
-            .collect::<Vec<_>>()
-            .join(" ")
+        let pairs = volumes.iter().map(|(name, volume)| format!("{name}:{}", volume.used_bytes));
+        pairs.collect::<Vec<_>>().join(" ")
     }
 
     #[test]

@@ -13,15 +13,15 @@ use blixard_fakes::host_network::{FakeHostNetwork, TUNNEL_KEY};
 use blixard_model::definition::Protocol;
 use blixard_model::network::{AddressRange, TUNNEL_PORT};
 use futures_util::stream::BoxStream;
-use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
-use tonic::transport::{Channel, Endpoint, Server};
+use tonic::service::Routes;
+use tonic::transport::Channel;
 
 use super::*;
-use crate::AccessError;
+use crate::{AccessError, fixture};
 
 const NODE: NodeId = NodeId(1);
 
@@ -130,13 +130,10 @@ impl Follower {
         let ((feed_sender, feeds), (announcement_sender, announcements)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let leader = Leader { feeds: feed_sender, announcements: announcement_sender };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();
-        let servers = Servers { channel: Some(endpoint.connect_lazy()), ..Servers::default() };
+        let (mut serving, channel) = fixture::serve(Routes::new(HostServiceServer::new(leader))).await;
+        let servers = Servers { channel: Some(channel), ..Servers::default() };
         let mut follower = Self::start(FakeHostNetwork::default(), servers);
-        let server = Server::builder().add_service(HostServiceServer::new(leader));
-        let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
-        follower.tasks.spawn(async move { serving.await.unwrap() });
+        follower.tasks.spawn(async move { serving.join_next().await.unwrap().unwrap() });
         (follower, Calls { feeds, announcements })
     }
 
@@ -152,13 +149,8 @@ impl Follower {
 
     async fn await_rules(&self, number: u32) -> Result<(), HostNetworkError> {
         let (id, MapVm { address, .. }) = vm(number);
-        self.network
-            .await_rules(
-                &id,
-                &Definition::minimal(1, 64),
-                Attachment::Cluster { address, range: AddressRange::DEFAULT },
-            )
-            .await
+        let attachment = Attachment::Cluster { address, range: AddressRange::DEFAULT };
+        self.network.await_rules(&id, &Definition::minimal(1, 64), attachment).await
     }
 
     async fn problems(&self) -> Vec<String> {
@@ -193,16 +185,9 @@ fn vm(number: u32) -> (VmId, MapVm) {
 /// A map with this many hosts, and these VMs on the first.
 fn map(hosts: u64, vms: impl IntoIterator<Item = u32>) -> NetworkMap {
     let node = |id| {
-        (
-            NodeId(id),
-            MapNode {
-                name: format!("n{id}").parse().unwrap(),
-                endpoint: None,
-                tunnel: None,
-                report: NodeReport::default(),
-                is_stale: false,
-            },
-        )
+        let name = format!("n{id}").parse().unwrap();
+        let report = NodeReport::default();
+        (NodeId(id), MapNode { name, endpoint: None, tunnel: None, report, is_stale: false })
     };
     NetworkMap {
         range: Some(AddressRange::DEFAULT),
@@ -302,10 +287,8 @@ async fn vm_does_not_start_before_its_outbound_limit_applies() {
         let mut map = map(1, [1]);
         map.vms.get_mut(&id).unwrap().limits.extend(limit.clone());
         let follower = Follower::without_leader(&map, None).await;
-        let started = follower
-            .network
-            .await_rules(&id, &spec, Attachment::Cluster { address, range: AddressRange::DEFAULT })
-            .await;
+        let attachment = Attachment::Cluster { address, range: AddressRange::DEFAULT };
+        let started = follower.network.await_rules(&id, &spec, attachment).await;
         assert_eq!(started.is_ok(), limit.is_some());
     }
 }
@@ -316,19 +299,17 @@ async fn proxy_follows_the_stored_map_although_its_certificates_cannot_be_fetche
 
     let (mut map, name) = (map(1, [1]), "a.test".parse::<blixard_model::Domain>().unwrap());
     let certificate = Some((name.clone(), blixard_model::Sha256Hash([1; 32])));
-    map.sites.insert(
-        name,
-        MapSite {
-            workload: vm(1).0,
-            port: "http".into(),
-            position: 0,
-            clients: [].into(),
-            certificate,
-            passes_challenges: false,
-            needs_https: false,
-            routes: Vec::new(),
-        },
-    );
+    let site = MapSite {
+        workload: vm(1).0,
+        port: "http".into(),
+        position: 0,
+        clients: [].into(),
+        certificate,
+        passes_challenges: false,
+        needs_https: false,
+        routes: Vec::new(),
+    };
+    map.sites.insert(name, site);
     (map.proxy.revision.0, map.proxy.key_holders) = (7, [NODE].into());
     let kernel = FakeHostNetwork::default();
     kernel.apply(&map).await.unwrap();
@@ -374,19 +355,24 @@ impl ServerAccess for Counting {
     }
 }
 
+/// How often a host with this stored map tries to connect in 30 seconds.
+async fn attempts_with(kernel: FakeHostNetwork, stored: &NetworkMap) -> usize {
+    kernel.apply(stored).await.unwrap();
+    let servers = Arc::new(Counting::default());
+    let following = ClusterNetwork::new(NODE, None, Arc::new(kernel), None).run(servers.clone());
+    timeout(Duration::from_secs(30), following).await.unwrap_err();
+    *servers.0.borrow()
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_outdated_report_is_sent() {
     let report = NodeReport { addresses: [Ipv4Addr::new(192, 0, 2, 1)].into(), ..NodeReport::default() };
     for (recorded, is_sent) in [(NodeReport::default(), true), (report.clone(), false)] {
-        let (kernel, servers) = (FakeHostNetwork::default(), Arc::new(Counting::default()));
+        let kernel = FakeHostNetwork::default();
         let mut stored = map(1, [1]);
         stored.nodes.get_mut(&NODE).unwrap().report = recorded;
-        kernel.apply(&stored).await.unwrap();
         kernel.set_report(report.clone());
-        let access: Arc<Counting> = Arc::clone(&servers);
-        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel), None).run(access);
-        timeout(Duration::from_secs(30), following).await.unwrap_err();
-        assert_eq!(*servers.0.borrow() > 1, is_sent);
+        assert_eq!(attempts_with(kernel, &stored).await > 1, is_sent);
     }
 }
 
@@ -398,13 +384,8 @@ async fn only_missing_or_outdated_tunnel_is_announced() {
         (with_tunnel(map(2, [1]), TUNNEL_PORT), false),
         (map(1, [1]), false),
     ] {
-        let (kernel, servers) = (FakeHostNetwork::default(), Arc::new(Counting::default()));
-        kernel.apply(&stored).await.unwrap();
-        let access: Arc<Counting> = Arc::clone(&servers);
-        let following = ClusterNetwork::new(NODE, None, Arc::new(kernel), None).run(access);
-        timeout(Duration::from_secs(30), following).await.unwrap_err();
         // The stream of the map makes one attempt. The others are announcements, each retried after its timeout.
-        let announcements = *servers.0.borrow() - 1;
+        let announcements = attempts_with(FakeHostNetwork::default(), &stored).await - 1;
         assert_eq!(announcements.min(2), if is_announced { 2 } else { 0 }, "{stored:?}");
     }
 }

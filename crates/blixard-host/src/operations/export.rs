@@ -54,10 +54,10 @@ impl Exports {
         let found = timeout(ORDER_TIMEOUT, waiting.wait_for(|all| all.contains_key(&id))).await;
         let export = found.ok().and_then(|all| all.ok()?.get(&id).cloned());
         let (parts, receiver) = mpsc::channel(EXTENTS_QUEUED);
-        let accepted = export.and_then(|export| export.try_send(Reader { request, parts }).ok());
-        accepted
-            .map(|()| receiver)
-            .ok_or_else(|| Status::failed_precondition(format!("operation {id} has no image to send")))
+        if export.is_none_or(|export| export.try_send(Reader { request, parts }).is_err()) {
+            return Err(Status::failed_precondition(format!("operation {id} has no image to send")));
+        }
+        Ok(receiver)
     }
 }
 

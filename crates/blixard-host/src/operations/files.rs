@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::Operations;
+use super::service::{not_a_host, status};
 
 /// Each reader of a backup has restic's index in memory.
 const READERS_MAX: usize = 4;
@@ -48,34 +49,22 @@ impl HostFileService for Operations {
         let HostFilesRequest { query, repository } = request.into_inner();
         let query = decode_json("query", &query)?;
         let repository = repository.map(|repository| decode_repository(Some(repository))).transpose()?;
-        let (files, readers) =
-            self.files.clone().ok_or_else(|| Status::failed_precondition("this node is not a host"))?;
-        let busy = |_| {
-            Status::failed_precondition(format!(
-                "{READERS_MAX} other commands are reading files there; try again later"
-            ))
+        let (files, readers) = self.files.clone().ok_or_else(not_a_host)?;
+        let Ok(turn) = readers.try_acquire_owned() else {
+            let text = format!("{READERS_MAX} other commands are reading files there; try again later");
+            return Err(Status::failed_precondition(text));
         };
-        let (turn, (sender, parts)) =
-            (readers.try_acquire_owned().map_err(busy)?, mpsc::channel(PARTS_QUEUED));
+        let (sender, parts) = mpsc::channel(PARTS_QUEUED);
         let work = async move {
             let _turn = turn;
             let part_sender = sender.clone();
-            let result = files
-                .read_files(
-                    query,
-                    repository,
-                    Box::new(move |part| part_sender.blocking_send(Ok(view(part))).is_ok()),
-                )
-                .await;
-            drop(
-                sender.send(result.map(|()| Part::End(End::default())).map_err(super::service::status)).await,
-            );
+            let sink = move |part| part_sender.blocking_send(Ok(view(part))).is_ok();
+            let result = files.read_files(query, repository, Box::new(sink)).await;
+            drop(sender.send(result.map(|()| Part::End(End::default())).map_err(status)).await);
         };
         // The stream drives the work, so a caller that disconnects cancels it.
-        let parts = stream::select(
-            ReceiverStream::new(parts),
-            work.into_stream().filter_map(|()| std::future::ready(None)),
-        );
+        let work = work.into_stream().filter_map(|()| std::future::ready(None));
+        let parts = stream::select(ReceiverStream::new(parts), work);
         Ok(Response::new(parts.map(|part| part.map(|part| v1::FilesPart { part: Some(part) })).boxed()))
     }
 }

@@ -27,6 +27,7 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::Operations;
+use super::service::{not_a_host, status};
 
 /// How long a call waits for the target to learn of the move.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -177,11 +178,8 @@ impl MoveTarget for TargetLink {
     async fn call(&self, call: MoveCall, data: Vec<u8>) -> Result<Vec<Sha256Hash>, CopyError> {
         self.pace.pace(data.len()).await;
         in_time(async {
-            let request = v1::MoveCall {
-                operation: self.operation,
-                call: encode_json("call", &call)?,
-                data: data.into(),
-            };
+            let call = encode_json("call", &call)?;
+            let request = v1::MoveCall { operation: self.operation, call, data: data.into() };
             let digests = self.client.clone().call(request).await?.into_inner().digests;
             Ok(digests.iter().filter_map(|digest| digest.as_ref().try_into().ok().map(Sha256Hash)).collect())
         })
@@ -199,16 +197,8 @@ impl MoveTarget for TargetLink {
             let frames = futures_util::stream::iter([first]).chain(ReceiverStream::new(frames));
             let incoming = self.client.clone().connect(frames).await?.into_inner();
             let (relay_end, hypervisor) = std::os::unix::net::UnixStream::pair()?;
-            spawn(
-                &self.relays,
-                relay(
-                    relay_end.into(),
-                    incoming,
-                    outgoing,
-                    |frame| frame,
-                    [Some(Arc::clone(&self.pace)), if_offered(&stream, &self.downloads)],
-                ),
-            );
+            let paces = [Some(Arc::clone(&self.pace)), if_offered(&stream, &self.downloads)];
+            spawn(&self.relays, relay(relay_end.into(), incoming, outgoing, |frame| frame, paces));
             Ok(hypervisor.into())
         })
         .await
@@ -227,7 +217,7 @@ impl Operations {
 
 impl MoveApi {
     fn links(&self) -> Result<&MoveLinks, Status> {
-        self.0.as_ref().ok_or_else(|| Status::failed_precondition("this node is not a host"))
+        self.0.as_ref().ok_or_else(not_a_host)
     }
 }
 
@@ -238,8 +228,7 @@ impl MoveTargetService for MoveApi {
         let target = Arc::clone(&links.reception(call.operation, (links.caller)(&extensions)).await?.target);
         links.downloads.pace(call.data.len()).await;
         let digests = target.call(decode_json("call", &call.call)?, call.data.into()).await;
-        let digests =
-            digests.map_err(super::service::status)?.into_iter().map(|digest| digest.0.to_vec().into());
+        let digests = digests.map_err(status)?.into_iter().map(|digest| digest.0.to_vec().into());
         Ok(Response::new(MoveCallResponse { digests: digests.collect() }))
     }
 
@@ -254,13 +243,10 @@ impl MoveTargetService for MoveApi {
             incoming.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
         let reception = links.reception(first.operation, (links.caller)(&extensions)).await?;
         let stream = decode_json("stream", &first.stream)?;
-        let uploads = if_offered(&stream, &links.uploads);
-        let socket = reception.target.connect(stream).await.map_err(super::service::status)?;
+        let paces = [if_offered(&stream, &links.uploads), Some(Arc::clone(&links.downloads))];
+        let socket = reception.target.connect(stream).await.map_err(status)?;
         let (outgoing, frames) = mpsc::channel(FRAMES_QUEUED);
-        spawn(
-            &reception.relays,
-            relay(socket, incoming, outgoing, Ok, [uploads, Some(Arc::clone(&links.downloads))]),
-        );
+        spawn(&reception.relays, relay(socket, incoming, outgoing, Ok, paces));
         Ok(Response::new(frames.into()))
     }
 }

@@ -72,14 +72,8 @@ impl Worker {
             let result: PhaseResult =
                 self.with_progress(order, phase, |progress| transfer.run(phase, progress)).await?;
             if phases.last() == Some(&phase) {
-                self.end_source(
-                    vm,
-                    report_of(order, phase, PhaseStatus::Running(CopyProgress::default())),
-                    part,
-                    &mut *transfer,
-                )
-                .await
-                .map_err(FailureReason::other)?;
+                let probe = report_of(order, phase, PhaseStatus::Running(CopyProgress::default()));
+                self.end_source(vm, probe, part, &mut *transfer).await.map_err(FailureReason::other)?;
             }
             tracing::info!(%vm, operation = %order.key.operation, ?phase, "finished a phase of a move");
             self.report(&report_of(order, phase, PhaseStatus::Done(result))).await;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_api::hint::hint_of;
 use blixard_api::v1::OperationRepositoryRequest;
 use blixard_convert::decode_repository;
 use blixard_core::data::state::{CopyProgress, OperationPhase, Rename};
@@ -13,9 +12,9 @@ use blixard_core::ports::copies::{Job, ProgressSink, RepositoryAccess};
 use blixard_model::{FailureReason, OperationId, VmId, chain};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::Code;
 
 use super::{REPEAT_DELAY, RETRY_DELAY, Worker, in_time};
+use crate::server_stream::{is_transient, text_with_hint};
 
 /// Each report is an entry of the Raft log, so they become rarer in a long phase.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,10 +71,9 @@ impl Worker {
     pub(super) async fn check_stopped(&self, vm: &VmId) -> Result<(), String> {
         let units = self.host.units.observe_vms([vm.clone()].into()).await.map_err(|error| chain(&error))?;
         if units.iter().any(|unit| unit.main_pid.is_some()) {
-            Err(format!("VM {vm} has not stopped yet"))
-        } else {
-            Ok(())
+            return Err(format!("VM {vm} has not stopped yet"));
         }
+        Ok(())
     }
 
     async fn execute(&self, mut job: Job) -> Result<PhaseResult, String> {
@@ -98,12 +96,8 @@ impl Worker {
                 let mover =
                     self.host.operations.mover.as_ref().ok_or("this host cannot reach other hosts")?;
                 let source = mover.links.open(*export, *peer);
-                return mover
-                    .moves
-                    .fetch(job, source)
-                    .await
-                    .map(|()| PhaseResult::default())
-                    .map_err(|error| chain(&error));
+                mover.moves.fetch(job, source).await.map_err(|error| chain(&error))?;
+                return Ok(PhaseResult::default());
             }
             // The hypervisor of an aborted move may not have exited yet.
             Some(Step::Reserve) => {
@@ -123,15 +117,8 @@ impl Worker {
                 Ok(open) => {
                     return decode_repository(Some(open.into_inner())).map_err(|error| error.to_string());
                 }
-                Err(status)
-                    if status.code() == Code::Unavailable || std::error::Error::source(&status).is_some() =>
-                {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                Err(status) => {
-                    let hint = hint_of(&status).map_or_default(|hint| format!("; {hint}"));
-                    return Err(format!("{}{hint}", status.message()));
-                }
+                Err(status) if is_transient(&status) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(status) => return Err(text_with_hint(&status)),
             }
         }
     }
@@ -163,11 +150,8 @@ impl Worker {
             let (done_bytes, total_bytes) = *progress.borrow();
             let rate =
                 u128::from(done_bytes.saturating_sub(before)) * 1000 / measured.elapsed().as_millis().max(1);
-            let now = CopyProgress {
-                done_bytes,
-                total_bytes,
-                bytes_per_second: rate.try_into().unwrap_or(u64::MAX),
-            };
+            let bytes_per_second = rate.try_into().unwrap_or(u64::MAX);
+            let now = CopyProgress { done_bytes, total_bytes, bytes_per_second };
             if now != last && self.try_report(&report(PhaseStatus::Running(now))).await.is_ok() {
                 last = now;
             }

@@ -25,7 +25,7 @@ impl Operations {
     }
 }
 
-fn not_a_host() -> Status {
+pub(super) fn not_a_host() -> Status {
     Status::failed_precondition("this node is not a host")
 }
 
@@ -46,9 +46,8 @@ impl HostDataService for Operations {
         let HostBackupQuery { repository, query } = request.into_inner();
         let listed =
             self.copies()?.query_backups(decode_repository(repository)?, decode_json("query", &query)?).await;
-        Ok(Response::new(HostBackupQueryResponse {
-            backups: encode_json("backups", &listed.map_err(status)?)?,
-        }))
+        let backups = encode_json("backups", &listed.map_err(status)?)?;
+        Ok(Response::new(HostBackupQueryResponse { backups }))
     }
 
     async fn read_backup(
@@ -59,19 +58,16 @@ impl HostDataService for Operations {
         if !StoredBackup::is_id(&id) {
             return Err(Status::invalid_argument("id is not the ID of a backup"));
         }
+        let copies = self.copies()?;
+        let repository = decode_repository(repository)?;
+        let mut response = HostBackupResponse::default();
         if secrets {
-            let stored =
-                self.copies()?.read_secrets(decode_repository(repository)?, id).await.map_err(status)?;
-            return Ok(Response::new(HostBackupResponse {
-                vm_secrets: stored.into(),
-                ..HostBackupResponse::default()
-            }));
+            response.vm_secrets = copies.read_secrets(repository, id).await.map_err(status)?.into();
+        } else {
+            response.volumes =
+                encode_json("volumes", &copies.read_backup(repository, id).await.map_err(status)?)?;
         }
-        let volumes = self.copies()?.read_backup(decode_repository(repository)?, id).await.map_err(status)?;
-        Ok(Response::new(HostBackupResponse {
-            volumes: encode_json("volumes", &volumes)?,
-            ..HostBackupResponse::default()
-        }))
+        Ok(Response::new(response))
     }
 
     async fn accept_data(

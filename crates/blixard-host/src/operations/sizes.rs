@@ -44,11 +44,8 @@ impl Worker {
             let rest = SHARE_INTERVAL.max(begun.elapsed() * SHARE_REST_FACTOR);
             match measured {
                 Ok(size) if let Some(size) = next_report(reported, size) => {
-                    let report = DataReport::Measured {
-                        volume: volume.clone(),
-                        size_mib: size.mib,
-                        files: size.files,
-                    };
+                    let ShareSize { mib: size_mib, files } = size;
+                    let report = DataReport::Measured { volume: volume.clone(), size_mib, files };
                     if self.try_report(&report).await.is_ok() {
                         reported = Some(size);
                     }

@@ -16,8 +16,8 @@ use blixard_core::time::UnixMillis;
 use blixard_model::OperationId;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::transport::{Channel, Endpoint, Server};
+use tonic::service::Routes;
+use tonic::transport::Channel;
 use tonic::{Request, Response};
 
 use super::*;
@@ -92,9 +92,8 @@ impl OperationPeerService for Recorder {
         &self,
         request: Request<OperationReport>,
     ) -> Result<Response<OperationReportResponse>, Status> {
-        self.0
-            .send(Seen::Report(blixard_convert::decode_json("report", &request.get_ref().report)?))
-            .unwrap();
+        let report = blixard_convert::decode_json("report", &request.get_ref().report)?;
+        self.0.send(Seen::Report(report)).unwrap();
         Ok(Response::new(OperationReportResponse { applied: true }))
     }
 
@@ -130,24 +129,18 @@ fn snapshot() -> SnapshotKey {
 }
 
 fn orders(phase: OperationPhase, step: Step) -> DataOrders {
-    DataOrders {
-        operations: [(
-            vm(),
-            OperationOrder {
-                replaces: None,
-                defers_copy: false,
-                identities: [].into(),
-                stored_as: [].into(),
-                key: KEY,
-                phase,
-                volumes: Images::new(),
-                rbd: [].into(),
-                step: Some(step),
-            },
-        )]
-        .into(),
-        ..DataOrders::default()
-    }
+    let order = OperationOrder {
+        replaces: None,
+        defers_copy: false,
+        identities: [].into(),
+        stored_as: [].into(),
+        key: KEY,
+        phase,
+        volumes: Images::new(),
+        rbd: [].into(),
+        step: Some(step),
+    };
+    DataOrders { operations: [(vm(), order)].into(), ..DataOrders::default() }
 }
 
 struct Running {
@@ -158,21 +151,14 @@ struct Running {
 
 impl Running {
     async fn with(orders: &DataOrders) -> Self {
-        let ((sender, seen), mut tasks) = (unbounded_channel(), JoinSet::new());
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let channel = Endpoint::from_shared(format!("http://{}", listener.local_addr().unwrap()))
-            .unwrap()
-            .connect_lazy();
-        let server = Server::builder().add_service(OperationPeerServiceServer::new(Recorder(sender.clone())));
-        tasks.spawn(async { server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap() });
+        let (sender, seen) = unbounded_channel();
+        let server = OperationPeerServiceServer::new(Recorder(sender.clone()));
+        let (mut tasks, channel) = fixture::serve(Routes::new(server)).await;
         let operations = Operations::new(Arc::new(Recorder(sender)));
         operations.assign(orders);
         let host = fixture::idle_host(std::path::Path::new("/nonexistent"));
-        tasks.spawn(run(Host {
-            operations: operations.clone(),
-            servers: Arc::new(Servers(channel)),
-            ..host
-        }));
+        let servers = Arc::new(Servers(channel));
+        tasks.spawn(run(Host { operations: operations.clone(), servers, ..host }));
         Self { operations, seen, _tasks: tasks }
     }
 
@@ -217,10 +203,8 @@ async fn other_and_unreadable_orders_leave_an_operation_running() {
     let result = host.job().await;
     wanted.deleted_snapshots.insert((vm(), snapshot()));
     host.operations.assign(&wanted);
-    assert_matches!(
-        [host.next().await, host.next().await],
-        [Seen::Delete, Seen::Report(DataReport::SnapshotGone { .. })]
-    );
+    assert_matches!(host.next().await, Seen::Delete);
+    assert_matches!(host.next().await, Seen::Report(DataReport::SnapshotGone { .. }));
     host.operations.assign(&DataOrders { is_unreadable: true, ..DataOrders::default() });
     result.send(Ok(PhaseResult::default())).unwrap();
     assert_eq!(host.status().await, PhaseStatus::Done(PhaseResult::default()));
@@ -229,11 +213,8 @@ async fn other_and_unreadable_orders_leave_an_operation_running() {
 #[tokio::test]
 async fn committed_phase_is_repeated_and_precedes_the_deletion_of_its_snapshot() {
     let deleted_snapshots = [(vm(), snapshot())].into();
-    let mut host = Running::with(&DataOrders {
-        deleted_snapshots,
-        ..orders(OperationPhase::Installing, Step::Keep(snapshot()))
-    })
-    .await;
+    let installing = orders(OperationPhase::Installing, Step::Keep(snapshot()));
+    let mut host = Running::with(&DataOrders { deleted_snapshots, ..installing }).await;
     host.job().await.send(Err(CopyError::NoSocket)).unwrap();
     assert_matches!(host.status().await, PhaseStatus::Failed(_));
     host.job().await.send(Ok(PhaseResult::default())).unwrap();

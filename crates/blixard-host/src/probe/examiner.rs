@@ -30,7 +30,7 @@ pub(crate) struct Examiner {
 
 impl Examiner {
     pub(crate) fn new(run: &RunIntent, memory: &VmMemory, now: BootMillis) -> Self {
-        let checks = CheckSet::of(&run.health()).at(run.network).with_agent(run.spec.agent.is_some());
+        let checks = CheckSet::for_run(run);
         Self { checks, assessor: Assessor::new(run, memory, now), rounds: 0 }
     }
 
@@ -48,11 +48,9 @@ impl Examiner {
         let needs_facts = self.rounds == 0 || errors.iter().any(Option::is_some);
         if needs_facts && evidence.guest.is_none() && evidence.round == Round::Passed {
             let query = HealthQuery { system: true, details: true, ..HealthQuery::default() };
-            evidence.guest = timeout(EXTRA_TIMEOUT, host.guests.health(vm, query))
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .map(facts);
+            if let Ok(Ok(report)) = timeout(EXTRA_TIMEOUT, host.guests.health(vm, query)).await {
+                evidence.guest = Some(facts(report));
+            }
         }
         for (address, error) in due.iter().zip(errors) {
             self.assessor.record_connection(address.port(), error, &evidence);
@@ -67,9 +65,8 @@ impl Examiner {
 
 /// Returns the error, if there is one.
 async fn connect(host: &Host, address: SocketAddr) -> Option<String> {
-    match timeout(EXTRA_TIMEOUT, host.probe.check(CheckTarget::Tcp { address: address.to_string() }.into()))
-        .await
-    {
+    let check = CheckTarget::Tcp { address: address.to_string() };
+    match timeout(EXTRA_TIMEOUT, host.probe.check(check.into())).await {
         Ok(result) => result.err().map(|failure| failure.reason),
         Err(_) => Some(format!("no response within {} s", EXTRA_TIMEOUT.as_secs())),
     }

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use blixard_core::fencing::assignment::Attachment;
+use blixard_core::fencing::assignment::{Attachment, RunIntent};
 use blixard_core::host::reconcile::Round;
 use blixard_core::ports::health::CheckPass;
 use blixard_guest::wire::{HealthQuery, HealthReport};
@@ -16,14 +16,14 @@ use crate::Host;
 const FAILED_UNITS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The checks of one VM.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckSet {
     /// Whether the guest must have finished booting with no failed unit.
     system: bool,
     units: Vec<String>,
     commands: Vec<Vec<String>>,
     network: Vec<Check>,
-    /// The VM's address in the cluster network.
+    /// The VM's address in the cluster network, for the checks that name only a port.
     address: Option<Ipv4Addr>,
     /// The guest's failed units, as last seen since the checks passed. A unit in a restart loop is not seen in every
     /// round.
@@ -36,7 +36,7 @@ pub(crate) struct CheckSet {
 
 impl CheckSet {
     /// A VM that declares no checks is judged by its systemd.
-    pub(crate) fn of(health: &Health) -> Self {
+    fn of(health: &Health) -> Self {
         let (mut commands, mut network) = (Vec::new(), Vec::new());
         for check in &health.checks {
             match &check.target {
@@ -44,29 +44,18 @@ impl CheckSet {
                 CheckTarget::Tcp { .. } | CheckTarget::Http { .. } => network.push(check.clone()),
             }
         }
-        Self {
-            system: health.checks.is_empty() && health.units.is_empty(),
-            units: health.units.clone(),
-            commands,
-            network,
-            address: None,
-            failed_units: None,
-            report: None,
-            redirected: None,
-        }
+        let system = health.checks.is_empty() && health.units.is_empty();
+        Self { system, units: health.units.clone(), commands, network, ..Self::default() }
     }
 
-    /// Gives the checks that name only a port the VM's own address.
-    pub(crate) fn at(mut self, attachment: Attachment) -> Self {
-        if let Attachment::Cluster { address, .. } = attachment {
-            self.address = Some(address);
+    pub(crate) fn for_run(run: &RunIntent) -> Self {
+        let mut checks = Self::of(&run.health());
+        // Only an agent can report on the guest's systemd.
+        checks.system &= run.spec.agent.is_some();
+        if let Attachment::Cluster { address, .. } = run.network {
+            checks.address = Some(address);
         }
-        self
-    }
-
-    /// Only an agent can report on the guest's systemd.
-    pub(crate) fn with_agent(self, has_agent: bool) -> Self {
-        Self { system: self.system && has_agent, ..self }
+        checks
     }
 
     pub(crate) fn take_report(&mut self) -> Option<HealthReport> {

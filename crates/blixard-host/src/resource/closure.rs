@@ -42,18 +42,16 @@ pub(crate) async fn prepare(
             return Ok(Rooted::Yes);
         }
     }
-    host.new_roots
-        .add(host.store.as_ref(), WantedRoot { vm: vm.clone(), name: root, closure: closure.clone() })
-        .await
+    let wanted = WantedRoot { vm: vm.clone(), name: root, closure: closure.clone() };
+    host.new_roots.add(host.store.as_ref(), wanted).await
 }
 
 /// The builder's GC roots for this path and VM, if it was built on this node. They exist from before the generation is
 /// proposed until it is forgotten.
 async fn builder_roots(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootName>, HostFailure> {
     let roots = host.store.roots().await?;
-    let matching = roots
-        .into_iter()
-        .filter(|(root, target)| target == path && build_of(root).is_some_and(|(_, of)| of == *vm));
+    let is_for_vm = |root: &RootName| build_of(root).is_some_and(|(_, of)| of == *vm);
+    let matching = roots.into_iter().filter(|(root, target)| target == path && is_for_vm(root));
     Ok(matching.map(|(root, _)| root).collect())
 }
 

@@ -8,14 +8,14 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::time::Duration;
 
-use blixard_api::hint::hint_of;
 use blixard_api::v1::{FetchSecretsRequest, FetchSecretsResponse};
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_model::{VmId, chain};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::Host;
 use crate::files::ignore_missing;
+use crate::server_stream::{is_transient, text_with_hint};
 
 /// Longer than a server waits for a quorum, so that the server's own error arrives.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,14 +34,8 @@ pub(crate) enum SecretsError {
 
 impl From<Status> for SecretsError {
     fn from(status: Status) -> Self {
-        let hint = hint_of(&status).map_or_default(|hint| format!("; {hint}"));
-        let text = format!("{}{hint}", status.message());
-        let is_transport = std::error::Error::source(&status).is_some();
-        if is_transport || status.code() == Code::Unavailable {
-            Self::Unavailable(text)
-        } else {
-            Self::Refused(text)
-        }
+        let text = text_with_hint(&status);
+        if is_transient(&status) { Self::Unavailable(text) } else { Self::Refused(text) }
     }
 }
 

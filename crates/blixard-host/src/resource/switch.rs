@@ -31,18 +31,15 @@ pub(crate) async fn prepare(host: &Host, vm: &VmId, run: &RunIntent) -> std::res
         epoch_tombstone::replace(&drive, HEADER)?;
         File::options().write(true).open(drive)?.set_len(DRIVE_BYTES)
     });
-    created
-        .await
-        .map_err(|error| HostFailure(format!("cannot create {}: {error}", host.layout.switch_drive(vm))))
+    let failed = |error| HostFailure(format!("cannot create {}: {error}", host.layout.switch_drive(vm)));
+    created.await.map_err(failed)
 }
 
 /// The VM's unit must have stopped.
 pub(crate) async fn release(host: &Host, vm: &VmId) {
     let paths = [host.layout.switch_record(vm), host.layout.switch_drive(vm)];
-    let removed = host
-        .files()
-        .blocking(move || paths.iter().try_for_each(|path| ignore_missing(fs::remove_file(path))));
-    if let Err(error) = removed.await {
+    let remove = move || paths.iter().try_for_each(|path| ignore_missing(fs::remove_file(path)));
+    if let Err(error) = host.files().blocking(remove).await {
         tracing::warn!(%vm, %error, "cannot remove the files of a switch");
     }
 }
@@ -73,11 +70,10 @@ pub(crate) async fn observe(host: &Host, units: &mut [ObservedUnit]) -> Result<B
 
 pub(crate) async fn append(host: &Host, vm: &VmId, mut image: File, offset: u64) -> Result<()> {
     let path = host.layout.switch_drive(vm);
-    host.files()
-        .blocking(move || {
-            let mut drive = File::options().write(true).open(path)?;
-            drive.seek(SeekFrom::Start(offset))?;
-            std::io::copy(&mut image, &mut drive).map(drop)
-        })
-        .await
+    let append = move || {
+        let mut drive = File::options().write(true).open(path)?;
+        drive.seek(SeekFrom::Start(offset))?;
+        std::io::copy(&mut image, &mut drive).map(drop)
+    };
+    host.files().blocking(append).await
 }
