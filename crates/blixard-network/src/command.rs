@@ -16,12 +16,8 @@ fn spawn(line: &str) -> Result<Child, HostNetworkError> {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
     let mut command = tokio::process::Command::new(program);
-    command
-        .args(words)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
+    command.args(words).kill_on_drop(true);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().map_err(|cause| match cause.kind() {
         ErrorKind::NotFound => {
             HostNetworkError(format!("the cluster network needs `{program}`: install {}", package(program)))

@@ -115,10 +115,10 @@ impl Resolver {
         }
         let name = request.name();
         let labels: Vec<_> = name.split('.').collect();
-        let resolved = caller.map_or_else(
-            || guests.map.resolve_for_host(&labels),
-            |caller| guests.map.resolve(caller, &labels),
-        );
+        let resolved = match caller {
+            Some(caller) => guests.map.resolve(caller, &labels),
+            None => guests.map.resolve_for_host(&labels),
+        };
         let reply = match resolved {
             // The host's own resolver may be the caller, so forwarding could loop.
             Resolved::Forward if caller.is_none() => request.error(ResponseCode::Refused),
@@ -173,7 +173,7 @@ async fn listen(address: Ipv4Addr, resolver: Arc<Mutex<Resolver>>) -> io::Result
         tokio::select! {
             received = udp.recv_from(&mut buffer) => {
                 let Ok((length, from)) = received else { continue };
-                let answer = lock(&resolver).answer(from.ip(), buffer.split_at(length).0, Transport::Udp);
+                let answer = resolver.lock().answer(from.ip(), buffer.split_at(length).0, Transport::Udp);
                 match answer {
                     Some(Answer::Ready(reply)) => drop(udp.send_to(&reply, from).await),
                     Some(forward) => drop(tasks.spawn(send_later(Arc::clone(&udp), forward, from))),
@@ -182,17 +182,13 @@ async fn listen(address: Ipv4Addr, resolver: Arc<Mutex<Resolver>>) -> io::Result
             }
             accepted = tcp.accept() => {
                 let Ok((stream, from)) = accepted else { continue };
-                let connections = lock(&resolver).limits(from.ip()).map(|limits| Arc::clone(&limits.connections));
+                let connections = resolver.lock().limits(from.ip()).map(|limits| Arc::clone(&limits.connections));
                 let Some(slot) = connections.and_then(|slots| slots.try_acquire_owned().ok()) else { continue };
                 tasks.spawn(converse(stream, from.ip(), Arc::clone(&resolver), slot));
             }
             Some(_) = tasks.join_next() => {}
         }
     }
-}
-
-fn lock(resolver: &Mutex<Resolver>) -> parking_lot::MutexGuard<'_, Resolver> {
-    resolver.lock()
 }
 
 /// The gateway's address exists only while a VM runs on this host, hence `IP_FREEBIND`.
@@ -221,7 +217,7 @@ async fn converse(
     let (reader, mut writer) = stream.into_split();
     let answers = stream::unfold((reader, resolver), move |(mut reader, resolver)| async move {
         let query = timeout(IDLE_TIMEOUT, read_frame(&mut reader, DATAGRAM_MAX)).await.ok()?.ok()?;
-        let answer = lock(&resolver).answer(from, &query, Transport::Tcp)?;
+        let answer = resolver.lock().answer(from, &query, Transport::Tcp)?;
         Some((answer.bytes(), (reader, resolver)))
     });
     let mut replies = pin!(answers.buffer_unordered(FORWARDED_PER_GUEST + 1));
@@ -288,11 +284,10 @@ impl Hosts {
         let mut hosts = Self::default();
         for line in text.lines() {
             let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-            let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
-            let Some(address) = address.filter(|address| !address.is_loopback() && !address.is_unspecified())
-            else {
+            let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) else { continue };
+            if address.is_loopback() || address.is_unspecified() {
                 continue;
-            };
+            }
             for name in words.map(|word| word.trim_end_matches('.').to_ascii_lowercase()) {
                 hosts.names.entry(address).or_insert_with(|| name.clone());
                 hosts.addresses.entry(name.into()).or_default().push(address);

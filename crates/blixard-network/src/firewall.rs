@@ -71,16 +71,14 @@ async fn generation() -> Result<u32, HostNetworkError> {
     netlink::with_socket(NETFILTER, "read the state of nftables", |netlink| {
         let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
         let request = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
-        let attributes =
-            match netlink.request(NetfilterMessage::new(header, request))?.map(|reply| reply.inner) {
-                Some(NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(reply))) => reply.attributes,
-                _ => Vec::new(),
-            };
+        let reply = netlink.request(NetfilterMessage::new(header, request))?;
+        let attributes = match reply.map(|reply| reply.inner) {
+            Some(NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(reply))) => reply.attributes,
+            _ => Vec::new(),
+        };
         let id = |attribute| if let GenAttribute::Id(id) = attribute { Some(id) } else { None };
-        attributes
-            .into_iter()
-            .find_map(id)
-            .ok_or_else(|| std::io::Error::other("the reply has no generation"))
+        let generation = attributes.into_iter().find_map(id);
+        generation.ok_or_else(|| std::io::Error::other("the reply has no generation"))
     })
     .await
 }
@@ -94,10 +92,8 @@ mod tests {
         let listing = |elements| {
             without_refusals(&format!("\tset refused {{\n\t\tsize 9{elements}\n\t}}\n\tchain a {{"))
         };
-        assert_eq!(
-            [listing("\n\t\telements = { 10.213.0.2 . 10.0.0.1 }"), listing("")],
-            ["\t\n\tchain a {"; 2]
-        );
+        assert_eq!(listing("\n\t\telements = { 10.213.0.2 . 10.0.0.1 }"), "\t\n\tchain a {");
+        assert_eq!(listing(""), "\t\n\tchain a {");
     }
 
     #[test]

@@ -61,11 +61,10 @@ impl KernelForwarding<'_> {
     }
 
     async fn limit(&self, family: Family) -> Result<(), HostNetworkError> {
-        let started =
-            self.services.ensure(NetworkService::of_table(unit(family), &forwarding::table(family))).await;
-        started.map_err(|error| {
-            HostNetworkError(format!("cannot limit forwarding to guests: {}", chain(&error)))
-        })
+        let service = NetworkService::of_table(unit(family), &forwarding::table(family));
+        let failed =
+            |error| HostNetworkError(format!("cannot limit forwarding to guests: {}", chain(&error)));
+        self.services.ensure(service).await.map_err(failed)
     }
 
     pub(crate) async fn turn_on(&self, family: Family) -> Result<(), HostNetworkError> {
@@ -82,9 +81,8 @@ impl KernelForwarding<'_> {
         // With the value 1, forwarding would remove the default routes that routers have advertised.
         let links = std::fs::read_dir(IPV6_SETTINGS).into_iter().flatten().flatten();
         let keys = links.map(|link| format!("{}/accept_ra", link.file_name().display()));
-        for key in
-            keys.filter(|key| !key.starts_with(LINK_PREFIX) && is_set(&format!("{IPV6_SETTINGS}/{key}")))
-        {
+        let accepts_routers = |key: &String| is_set(&format!("{IPV6_SETTINGS}/{key}"));
+        for key in keys.filter(|key| !key.starts_with(LINK_PREFIX) && accepts_routers(key)) {
             set_kernel_parameter(self.services, &format!("net/ipv6/conf/{key}=2")).await?;
         }
         set_kernel_parameter(self.services, "net.ipv6.conf.all.forwarding=1").await

@@ -142,13 +142,8 @@ fn failures(steps: impl IntoIterator<Item = Result<(), HostNetworkError>>) -> Ve
 
 impl LinuxNetwork {
     pub fn new(settings: NetworkSettings, services: Arc<dyn NetworkServices>) -> Self {
-        Self {
-            settings,
-            services,
-            applied: Mutex::default(),
-            follows_setting: OnceCell::new(),
-            refusals: RefusalLog::default(),
-        }
+        let refusals = RefusalLog::default();
+        Self { settings, services, applied: Mutex::default(), follows_setting: OnceCell::new(), refusals }
     }
 
     fn forwarding(&self) -> KernelForwarding<'_> {
@@ -186,9 +181,8 @@ impl LinuxNetwork {
         };
         listeners::reserve_own(map, self.settings.proxy, &mut applied.conflicts);
         let local_addresses = interfaces::addresses(&interfaces);
-        let all = interfaces::own_addresses()?
-            .into_iter()
-            .filter(|address| address.is_ipv4() || map.proxy.records_ipv6);
+        let is_reported = |address: &IpAddr| address.is_ipv4() || map.proxy.records_ipv6;
+        let all = interfaces::own_addresses()?.into_iter().filter(is_reported);
         applied.report = Some(NodeReport::new(range, all, &applied.conflicts));
         let ports = PortTable::new(map, node, range, &applied.conflicts);
         self.refusals.collect(map).await;
@@ -293,12 +287,10 @@ impl LinuxNetwork {
         map: &NetworkMap,
         resolved: &mut BTreeMap<String, (IpAddr, Instant)>,
     ) -> Underlay {
-        let addresses: Vec<(NodeId, &str)> = map
-            .all_nodes()
-            .filter_map(|(id, node)| {
-                Some((*id, self.settings.peers.get(&node.name).or(node.endpoint.as_ref())?.as_str()))
-            })
-            .collect();
+        let addresses = map.all_nodes().filter_map(|(id, node)| {
+            Some((*id, self.settings.peers.get(&node.name).or(node.endpoint.as_ref())?.as_str()))
+        });
+        let addresses: Vec<(NodeId, &str)> = addresses.collect();
         let (now, mut lookups) = (Instant::now(), Vec::new());
         for (_, address) in &addresses {
             match resolved.get_mut(*address) {

@@ -46,10 +46,8 @@ pub(crate) fn foreign_targets(routes: &[Value]) -> Vec<Ipv4Net> {
     };
     let parse =
         |target: &str| target.parse().ok().or_else(|| target.parse::<Ipv4Addr>().ok().map(Ipv4Net::from));
-    let targets = routes
-        .iter()
-        .filter(is_foreign)
-        .flat_map(|route| ["dst", "gateway", "prefsrc"].map(|key| text(route, key)));
+    let foreign = routes.iter().filter(is_foreign);
+    let targets = foreign.flat_map(|route| ["dst", "gateway", "prefsrc"].map(|key| text(route, key)));
     targets.filter_map(parse).filter(|net| net.prefix_len() >= 8).collect()
 }
 
@@ -81,10 +79,8 @@ fn explain_blocked(ruleset: &str) -> String {
         text(chain, "hook") == "forward" && text(chain, "policy") == "drop" && text(chain, "family") != "ip6"
     };
     let suspects: Vec<_> = chains.iter().copied().filter(drops).collect();
-    let names: Vec<_> = suspects
-        .iter()
-        .map(|chain| format!("chain {} in table {}", text(chain, "name"), text(chain, "table")))
-        .collect();
+    let name = |chain: &&Value| format!("chain {} in table {}", text(chain, "name"), text(chain, "table"));
+    let names: Vec<_> = suspects.iter().map(name).collect();
     let culprit = if names.is_empty() {
         "the firewall".to_owned()
     } else {
@@ -187,10 +183,8 @@ mod tests {
         let docker = r#"{"nftables":[{"chain":{"table":"filter","name":"DOCKER-USER"}},
             {"chain":{"family":"ip","table":"filter","name":"FORWARD","hook":"forward","policy":"drop"}}]}"#;
         let problem = explain_blocked(docker);
-        assert!(
-            problem.contains("chain FORWARD in table filter") && problem.contains("-I DOCKER-USER"),
-            "{problem}"
-        );
+        assert!(problem.contains("chain FORWARD in table filter"), "{problem}");
+        assert!(problem.contains("-I DOCKER-USER"), "{problem}");
         assert!(explain_blocked("").starts_with("the firewall drops forwarded packets"));
     }
 
@@ -200,10 +194,8 @@ mod tests {
             {"chain":{"family":"ip","table":"filter","name":"FORWARD","hook":"forward","policy":"drop"}},
             {"chain":{"family":"inet","table":"mine","name":"pass","hook":"forward","policy":"drop"}}]}"#;
         let problem = explain_blocked(both);
-        assert!(
-            problem.contains("or chain pass in table mine") && problem.contains("accept those"),
-            "{problem}"
-        );
+        assert!(problem.contains("or chain pass in table mine"), "{problem}");
+        assert!(problem.contains("accept those"), "{problem}");
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! Reads the host's network interfaces and their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use blixard_core::ports::host_network::HostNetworkError;
 use ipnet::Ipv4Net;
@@ -58,10 +57,8 @@ pub(crate) fn read() -> Result<Interfaces, HostNetworkError> {
 /// The addresses of this machine.
 pub fn own_addresses() -> Result<BTreeSet<IpAddr>, HostNetworkError> {
     let ip = |address: SockaddrStorage| {
-        address
-            .as_sockaddr_in()
-            .map(|ipv4| ipv4.ip().into())
-            .or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+        let ipv4 = address.as_sockaddr_in().map(|ipv4| IpAddr::from(ipv4.ip()));
+        ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     };
     Ok(entries()?.filter_map(|entry| ip(entry.address?)).collect())
 }

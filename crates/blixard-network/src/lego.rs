@@ -45,8 +45,15 @@ impl Lego {
         let access = Access { directory: Some("/tmp"), ..Access::default() };
         Ok(SandboxedProgram { network: Network::Host, access, ..self.0.command("acme", argv, limits) })
     }
+}
 
-    async fn run(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
+#[async_trait]
+impl AcmeClient for Lego {
+    fn check(&self) -> Result<(), AcmeClientMissing> {
+        self.0.find("lego").map(drop).ok_or(AcmeClientMissing)
+    }
+
+    async fn order(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
         let variables =
             blixard_core::secret::formats::variables(order.dns.as_ref().map_or(&[], |(_, secret)| secret))
                 .map_err(|error| before_contact(format!("cannot use `environmentSecret`: {error}")))?;
@@ -100,19 +107,7 @@ fn arguments(CertificateOrder { name, acme, dns, .. }: &CertificateOrder) -> Vec
         // Nothing reads the directory, because the proxies compute the response.
         None => all.extend(["--http", "--http.webroot=/tmp/webroot"].map(str::to_owned)),
     }
-    all.extend(
-        dns.and_then(|dns| dns.dns_resolver.as_ref()).map(|resolver| format!("--dns.resolvers={resolver}")),
-    );
+    let resolver = dns.and_then(|dns| dns.dns_resolver.as_ref());
+    all.extend(resolver.map(|resolver| format!("--dns.resolvers={resolver}")));
     all
-}
-
-#[async_trait]
-impl AcmeClient for Lego {
-    fn check(&self) -> Result<(), AcmeClientMissing> {
-        self.0.find("lego").map(drop).ok_or(AcmeClientMissing)
-    }
-
-    async fn order(&self, order: CertificateOrder) -> Result<String, OrderFailure> {
-        self.run(order).await
-    }
 }

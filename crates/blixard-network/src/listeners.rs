@@ -40,10 +40,8 @@ pub(crate) fn reserve_own(
     conflicts: &mut BTreeSet<PortConflict>,
 ) {
     let (names, published) = (SocketAddrV4::new(Ipv4Addr::LOCALHOST, DNS_PORT), map.published_ports());
-    for (protocol, socket) in [(Protocol::Udp, names), (Protocol::Tcp, names)]
-        .into_iter()
-        .chain(proxy.map(|socket| (Protocol::Tcp, socket)))
-    {
+    let dns = [(Protocol::Udp, names), (Protocol::Tcp, names)];
+    for (protocol, socket) in dns.into_iter().chain(proxy.map(|socket| (Protocol::Tcp, socket))) {
         let port = socket.port();
         let address = *socket.ip();
         if published.contains(&(protocol, port)) {
@@ -78,16 +76,12 @@ fn parse(line: &str, interfaces: &Interfaces, first_user_port: u16) -> Option<Ve
             IpAddr::V6(address) => address.to_ipv4_mapped()?,
         },
     };
-    let addresses = match device.filter(|_| address.is_unspecified()) {
-        Some(device) => interfaces.get(device)?.addresses.clone(),
-        None => [address].into(),
+    let addresses = match device {
+        Some(device) if address.is_unspecified() => interfaces.get(device)?.addresses.clone(),
+        _ => [address].into(),
     };
-    Some(
-        addresses
-            .into_iter()
-            .map(|address| PortConflict { protocol, port, address, uid, privileged })
-            .collect(),
-    )
+    let conflict = |address| PortConflict { protocol, port, address, uid, privileged };
+    Some(addresses.into_iter().map(conflict).collect())
 }
 
 #[cfg(test)]

@@ -22,6 +22,11 @@ pub(crate) struct Netlink {
     buffer: Vec<u8>,
 }
 
+/// A message of one netlink protocol.
+pub(crate) trait Payload: NetlinkSerializable + NetlinkDeserializable {}
+
+impl<T: NetlinkSerializable + NetlinkDeserializable> Payload for T {}
+
 /// Runs `work` with a new socket, on a thread that may block. `action` completes "cannot …".
 pub(crate) async fn with_socket<T: Send + 'static>(
     protocol: Protocol,
@@ -29,12 +34,9 @@ pub(crate) async fn with_socket<T: Send + 'static>(
     work: impl FnOnce(&mut Netlink) -> io::Result<T> + Send + 'static,
 ) -> Result<T, HostNetworkError> {
     let task = tokio::task::spawn_blocking(move || {
-        let socket = rustix::net::socket_with(
-            AddressFamily::NETLINK,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC,
-            Some(protocol),
-        )?;
+        let flags = SocketFlags::CLOEXEC;
+        let socket =
+            rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(protocol))?;
         set_socket_timeout(&socket, Timeout::Recv, Some(TIMEOUT))?;
         work(&mut Netlink { socket, buffer: vec![0; DATAGRAM_MAX] })
     });
@@ -44,35 +46,23 @@ pub(crate) async fn with_socket<T: Send + 'static>(
 
 impl Netlink {
     /// Sends a request, and returns its reply if it has one.
-    pub(crate) fn request<T>(&mut self, message: T) -> io::Result<Option<T>>
-    where
-        T: NetlinkSerializable + NetlinkDeserializable,
-    {
+    pub(crate) fn request<T: Payload>(&mut self, message: T) -> io::Result<Option<T>> {
         let mut reply = None;
         self.exchange(message, NLM_F_ACK, |message| reply = Some(message))?;
         Ok(reply)
     }
 
     /// Sends a request that may create an object.
-    pub(crate) fn create<T>(&mut self, message: T) -> io::Result<()>
-    where
-        T: NetlinkSerializable + NetlinkDeserializable,
-    {
+    pub(crate) fn create<T: Payload>(&mut self, message: T) -> io::Result<()> {
         self.exchange(message, NLM_F_ACK | NLM_F_CREATE, drop)
     }
 
     /// Requests a list, and passes on each of its entries.
-    pub(crate) fn dump<T>(&mut self, message: T, each: impl FnMut(T)) -> io::Result<()>
-    where
-        T: NetlinkSerializable + NetlinkDeserializable,
-    {
+    pub(crate) fn dump<T: Payload>(&mut self, message: T, each: impl FnMut(T)) -> io::Result<()> {
         self.exchange(message, NLM_F_DUMP, each)
     }
 
-    fn exchange<T>(&mut self, message: T, flags: u16, mut each: impl FnMut(T)) -> io::Result<()>
-    where
-        T: NetlinkSerializable + NetlinkDeserializable,
-    {
+    fn exchange<T: Payload>(&mut self, message: T, flags: u16, mut each: impl FnMut(T)) -> io::Result<()> {
         let mut request =
             NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(message));
         request.header.flags = NLM_F_REQUEST | flags;

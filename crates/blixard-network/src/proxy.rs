@@ -29,6 +29,7 @@ use self::socket::Worker;
 /// A replaced worker accepts one more request on an idle connection, which can open a WebSocket.
 const LAST_REQUEST_WITHIN: Duration = Duration::from_secs(30);
 const NOT_INSTALLED: &str = "HAProxy is not installed: install the package haproxy, in version 2.8 or newer";
+const NOT_LOADED: &str = "HAProxy has not loaded its new configuration; see `journalctl -u blixard-ingress`";
 const NOT_RUNNING: &str = "HAProxy does not start: stop any other program that listens on its ports, and see \
                            `journalctl -u blixard-ingress`";
 
@@ -89,10 +90,7 @@ impl HaProxy {
             let Err(reason) = socket::reload().await else {
                 worker = socket::await_worker().await.ok_or(NOT_RUNNING)?;
                 if worker.fingerprint != config.fingerprint {
-                    return Err(
-                        "HAProxy has not loaded its new configuration; see `journalctl -u blixard-ingress`"
-                            .to_owned(),
-                    );
+                    return Err(NOT_LOADED.to_owned());
                 }
                 break;
             };
@@ -227,10 +225,8 @@ impl Proxy for HaProxy {
         let mut wanted = map.certificates();
         wanted.retain(|name, id| applied.held().get(name) != Some(id));
         wanted.retain(|name, id| applied.refused.get(name).is_none_or(|(refused, _)| refused != id));
-        wanted
-            .into_keys()
-            .filter(|_| self.settings.behind_proxy.is_none() && find(self.path, "haproxy").is_some())
-            .collect()
+        let can_serve = || self.settings.behind_proxy.is_none() && find(self.path, "haproxy").is_some();
+        if !wanted.is_empty() && can_serve() { wanted.into_keys().collect() } else { Vec::new() }
     }
 
     async fn apply(&self, map: &NetworkMap, received: BTreeMap<Domain, Bundle>) -> ProxyReport {

@@ -28,19 +28,15 @@ pub struct Curl(pub Launcher);
 
 /// A string in curl's configuration.
 fn quoted(text: &str) -> String {
-    format!(
-        "\"{}\"",
-        text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n").replace('\r', r"\r")
-    )
+    let escaped = text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n").replace('\r', r"\r");
+    format!("\"{escaped}\"")
 }
 
 fn configuration(url: &str, message: Option<&Message>) -> Result<String, WebhookError> {
     let url = formats::url(url.as_bytes()).map_err(|_| WebhookError::InvalidUrl)?;
     let post = message.map(|Message { content_type, body }| {
-        format!(
-            "header = \"Content-Type: {content_type}\"\nheader = \"Expect:\"\ndata-raw = {}\n",
-            quoted(body)
-        )
+        let body = quoted(body);
+        format!("header = \"Content-Type: {content_type}\"\nheader = \"Expect:\"\ndata-raw = {body}\n")
     });
     Ok(format!("url = {}\n{}", quoted(url), post.unwrap_or_default()))
 }
@@ -73,8 +69,9 @@ fn in_memory(text: &str) -> io::Result<Input> {
     Ok(Input(Arc::new(file.into())))
 }
 
-impl Curl {
-    async fn request(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError> {
+#[async_trait]
+impl Webhook for Curl {
+    async fn send(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError> {
         let failed = |reason| WebhookError::Program { reason };
         let input = in_memory(&configuration(url, message)?).map_err(|error| failed(error.to_string()))?;
         let curl = self.0.find("curl").ok_or(WebhookError::NotInstalled)?;
@@ -91,13 +88,6 @@ impl Curl {
     }
 }
 
-#[async_trait]
-impl Webhook for Curl {
-    async fn send(&self, url: &str, message: Option<&Message>) -> Result<(), WebhookError> {
-        self.request(url, message).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -110,10 +100,8 @@ mod tests {
         assert_eq!((lines[0], lines.len()), (r#"url = "https://a.test/\"b""#, 4));
         assert_eq!(lines[3], r#"data-raw = "@/etc/passwd\"\noutput = \\x""#);
         for url in ["file:///etc/passwd", "https://a.test/\noutput = x", "a.test", ""] {
-            assert!(
-                configuration(url, None).unwrap_err().to_string().starts_with("the secret is not one URL"),
-                "{url}"
-            );
+            let error = configuration(url, None).unwrap_err();
+            assert!(error.to_string().starts_with("the secret is not one URL"), "{url}");
         }
     }
 

@@ -17,12 +17,12 @@ const RATE_LIMIT_MS: u64 = 3_600_000;
 /// The message of a line, which lego 5 writes as JSON.
 fn plain(line: &str) -> String {
     let record: Value = serde_json::from_str(line).unwrap_or_default();
-    match record.get("timeout").filter(|_| line.contains("retrying request")) {
-        Some(nanoseconds) => format!("retrying in {nanoseconds}ns"),
-        None => {
-            ["error", "msg"].into_iter().find_map(|key| record.get(key)?.as_str()).unwrap_or(line).to_owned()
-        }
+    if line.contains("retrying request")
+        && let Some(nanoseconds) = record.get("timeout")
+    {
+        return format!("retrying in {nanoseconds}ns");
     }
+    ["error", "msg"].into_iter().find_map(|key| record.get(key)?.as_str()).unwrap_or(line).to_owned()
 }
 
 /// Finds a rate limit, and its end: the header `Retry-After`, or the time in Let's Encrypt's text.
@@ -40,11 +40,9 @@ pub(super) fn rate_limit(log: &str, now: UnixMillis) -> Option<OrderFailure> {
         u64::try_from(time.as_millisecond()).ok()
     };
     let detail = rest.trim_start_matches([' ', ':']).chars().take_while(|char| *char != '\n');
+    let detail: String = detail.take(REASON_MAX_CHARS).collect();
     Some(OrderFailure {
-        reason: format!(
-            "the authority's rate limit is reached: {}",
-            detail.take(REASON_MAX_CHARS).collect::<String>()
-        ),
+        reason: format!("the authority's rate limit is reached: {detail}"),
         has_reached_authority: true,
         limited_until: Some(UnixMillis(header().max(stated()).unwrap_or(now.0 + RATE_LIMIT_MS))),
     })
@@ -57,13 +55,8 @@ pub(super) fn failure(order: &CertificateOrder, log: &str, variables: &[(String,
     let lines: Vec<String> = log.lines().map(plain).collect();
     let last = lines.iter().rposition(|line| is_stamped(line)).unwrap_or(lines.len().saturating_sub(1));
     let stamp = if lines.get(last).is_some_and(|line| is_stamped(line)) { 2 } else { 0 };
-    let mut message = lines
-        .iter()
-        .skip(last)
-        .flat_map(|line| line.split_whitespace())
-        .skip(stamp)
-        .collect::<Vec<_>>()
-        .join(" ");
+    let words = lines.iter().skip(last).flat_map(|line| line.split_whitespace());
+    let mut message = words.skip(stamp).collect::<Vec<_>>().join(" ");
     for (name, value) in variables.iter().filter(|(_, value)| value.len() >= SECRET_MIN) {
         message = message.replace(value, &format!("${name}"));
     }
@@ -71,8 +64,8 @@ pub(super) fn failure(order: &CertificateOrder, log: &str, variables: &[(String,
         message.rsplit_once(&format!("[{}] ", order.name)).map_or(message.as_str(), |(_, detail)| detail);
     let detail: String = detail.chars().take(REASON_MAX_CHARS).collect();
     let is_unreachable = message.contains("get directory");
-    let has_reached_authority =
-        log.contains("acme: Registering") || log.contains("Obtaining") || log.contains("acme: error");
+    let signs = ["acme: Registering", "Obtaining", "acme: error"];
+    let has_reached_authority = !is_unreachable && signs.iter().any(|sign| log.contains(sign));
     let reason = if is_unreachable {
         format!("cannot reach the certificate authority: {detail}")
     } else if order.dns.is_none() && log.contains("Trying to solve HTTP-01") {
@@ -80,11 +73,7 @@ pub(super) fn failure(order: &CertificateOrder, log: &str, variables: &[(String,
     } else {
         format!("lego failed: {detail}")
     };
-    OrderFailure {
-        reason,
-        has_reached_authority: has_reached_authority && !is_unreachable,
-        limited_until: None,
-    }
+    OrderFailure { reason, has_reached_authority, limited_until: None }
 }
 
 #[cfg(test)]
@@ -112,20 +101,15 @@ mod tests {
 
     #[test]
     fn only_an_order_counts_against_the_limits() {
-        let down = failure(
-            &order(None),
-            "2026/01/02 03:04:05 Could not create client: get directory at 'x': refused\n",
-            &[],
-        );
-        assert!(
-            down.reason.starts_with("cannot reach the certificate authority") && !down.has_reached_authority
-        );
+        let log = "2026/01/02 03:04:05 Could not create client: get directory at 'x': refused\n";
+        let down = failure(&order(None), log, &[]);
+        assert!(down.reason.starts_with("cannot reach the certificate authority"));
+        assert!(!down.has_reached_authority);
         let log = "2026/01/02 03:04:05 [INFO] [a.test] acme: Trying to solve HTTP-01\n2026/01/02 03:04:06 Could not obtain \
                    certificates:\n\terror: one or more domains had a problem:\n[a.test] acme: error: 400 :: refused\n";
         let refused = failure(&order(None), log, &[]);
-        assert!(
-            refused.reason.starts_with("acme: error: 400 :: refused; check") && refused.has_reached_authority
-        );
+        assert!(refused.reason.starts_with("acme: error: 400 :: refused; check"));
+        assert!(refused.has_reached_authority);
     }
 
     #[test]

@@ -36,9 +36,6 @@ async fn read(set: &'static str, action: &'static str) -> Result<Vec<Key>, HostN
     let keys = netlink::with_socket(NETFILTER, action, move |netlink| {
         keys(netlink, NetfilterProtoFamily::IPv4, TABLE, set)
     });
-    Ok(keys
-        .await?
-        .into_iter()
-        .map(|[value, interface]| Key { value, interface: u32::from_ne_bytes(interface) })
-        .collect())
+    let key = |[value, interface]: [[u8; 4]; 2]| Key { value, interface: u32::from_ne_bytes(interface) };
+    Ok(keys.await?.into_iter().map(key).collect())
 }

@@ -320,8 +320,6 @@ async fn diverted_replies(plan: &ProbePlan, reply_interface: Option<u32>) -> Opt
     if outward == uplink.interface || !uplink::carries_replies(uplink).await {
         return None;
     }
-    Some(probes::explain_diverted_replies(
-        UplinkNames { inward: &uplink.interface, outward: &outward },
-        plan.range?,
-    ))
+    let names = UplinkNames { inward: &uplink.interface, outward: &outward };
+    Some(probes::explain_diverted_replies(names, plan.range?))
 }

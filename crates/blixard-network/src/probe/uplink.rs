@@ -42,9 +42,8 @@ pub(super) async fn interface_for_guest(guest: Ipv4Addr) -> Option<String> {
 
 /// Whether the host's own replies from the uplink's address leave there. If not, it expects no distant clients there.
 pub(super) async fn carries_replies(uplink: &Uplink) -> bool {
-    interface_for(&format!("from {}", uplink.address))
-        .await
-        .is_some_and(|interface| interface == uplink.interface)
+    let interface = interface_for(&format!("from {}", uplink.address)).await;
+    interface.is_some_and(|interface| interface == uplink.interface)
 }
 
 async fn interface_for(selector: &str) -> Option<String> {

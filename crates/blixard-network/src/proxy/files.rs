@@ -53,26 +53,22 @@ pub(super) fn store_certificate(name: &Domain, id: Sha256Hash, pem: &str) -> Res
 /// The ID of each stored certificate, by its name.
 pub(super) fn certificates() -> BTreeMap<Domain, Sha256Hash> {
     let read = |file: PathBuf| {
-        let text =
-            fs::read_to_string(&file).ok().filter(|_| file.extension().is_some_and(|end| end == "pem"))?;
+        let text = fs::read_to_string(file).ok()?;
         let (name, id) = text.lines().next()?.split_once(' ')?;
         Some((name.parse().ok()?, id.parse().ok()?))
     };
-    fs::read_dir(DIR).into_iter().flatten().flatten().filter_map(|entry| read(entry.path())).collect()
+    stored().filter(|file| file.extension().is_some_and(|end| end == "pem")).filter_map(read).collect()
+}
+
+fn stored() -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(DIR).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 pub(super) fn remove_unused(config: &ProxyConfig, held: &BTreeMap<Domain, Sha256Hash>) {
-    let used: BTreeSet<PathBuf> = config
-        .files
-        .keys()
-        .cloned()
-        .chain(held.keys().map(certificate_file))
-        .map(|name| path(&name))
-        .collect();
-    for entry in
-        fs::read_dir(DIR).into_iter().flatten().flatten().filter(|entry| !used.contains(&entry.path()))
-    {
-        let _ = fs::remove_file(entry.path());
+    let names = config.files.keys().cloned().chain(held.keys().map(certificate_file));
+    let used: BTreeSet<PathBuf> = names.map(|name| path(&name)).collect();
+    for file in stored().filter(|file| !used.contains(file)) {
+        let _ = fs::remove_file(file);
     }
 }
 

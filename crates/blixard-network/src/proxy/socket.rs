@@ -24,7 +24,7 @@ pub(super) struct Worker {
     pub(super) fingerprint: String,
 }
 
-async fn ask(socket: &str, command: &str, limit: Duration) -> io::Result<String> {
+async fn send(socket: &str, command: &str, limit: Duration) -> io::Result<String> {
     let exchange = async {
         let mut stream = UnixStream::connect(format!("{SOCKET_DIR}/{socket}.sock")).await?;
         stream.write_all(format!("{command}\n").as_bytes()).await?;
@@ -37,7 +37,7 @@ async fn ask(socket: &str, command: &str, limit: Duration) -> io::Result<String>
 }
 
 pub(super) async fn worker() -> Option<Worker> {
-    let info = ask("worker", "show info", COMMAND_TIMEOUT).await.ok()?;
+    let info = send("worker", "show info", COMMAND_TIMEOUT).await.ok()?;
     let value = |key: &str| info.lines().find_map(|line| line.strip_prefix(key));
     Some(Worker { pid: value("Pid: ")?.parse().ok()?, fingerprint: value("description: ")?.to_owned() })
 }
@@ -56,7 +56,7 @@ pub(super) async fn await_worker() -> Option<Worker> {
 
 /// Returns once the new worker has started. After a failure, the previous one keeps serving.
 pub(super) async fn reload() -> Result<(), String> {
-    let reply = ask("master", "reload", RELOAD_TIMEOUT).await.map_err(|error| error.to_string())?;
+    let reply = send("master", "reload", RELOAD_TIMEOUT).await.map_err(|error| error.to_string())?;
     if reply.starts_with("Success=1") {
         return Ok(());
     }
@@ -70,9 +70,8 @@ pub(super) async fn set_health(servers: impl Iterator<Item = (&String, &bool)>) 
         format!("set server {server} state {}", if *is_healthy { "ready" } else { "maint" })
     };
     for commands in servers.map(command).collect::<Vec<_>>().chunks(COMMANDS_PER_LINE) {
-        let reply = ask("worker", &commands.join(";"), COMMAND_TIMEOUT)
-            .await
-            .unwrap_or_else(|error| error.to_string());
+        let reply = send("worker", &commands.join(";"), COMMAND_TIMEOUT).await;
+        let reply = reply.unwrap_or_else(|error| error.to_string());
         if !reply.trim().is_empty() {
             return Err(format!("HAProxy does not accept a change of health: {}", reply.trim()));
         }
@@ -84,7 +83,7 @@ pub(super) async fn set_health(servers: impl Iterator<Item = (&String, &bool)>) 
 /// for a backend or a server.
 pub(super) async fn end_earlier_connections(is_closed: impl Fn(&str) -> bool) -> Result<(), String> {
     let master = async |command: &str| {
-        let reply = ask("master", command, COMMAND_TIMEOUT).await;
+        let reply = send("master", command, COMMAND_TIMEOUT).await;
         reply.map_err(|error| {
             format!("HAProxy does not end the connections that a new guard forbids: {error}")
         })
@@ -115,7 +114,7 @@ fn old_workers(processes: &str) -> Vec<u32> {
 
 pub(super) async fn responses() -> Option<Vec<Responses>> {
     // 2 selects the backends.
-    parse_responses(&ask("worker", "show stat -1 2 -1", COMMAND_TIMEOUT).await.ok()?)
+    parse_responses(&send("worker", "show stat -1 2 -1", COMMAND_TIMEOUT).await.ok()?)
 }
 
 fn parse_responses(table: &str) -> Option<Vec<Responses>> {
@@ -139,10 +138,8 @@ mod tests {
     #[test]
     fn old_workers_are_those_of_their_section() {
         let current = "#<PID> <type>\n7 master\n# workers\n30 worker\n";
-        assert_eq!(
-            old_workers(&format!("{current}# old workers\n20 worker\n10 worker\n# programs\n5 a\n")),
-            [20, 10]
-        );
+        let reloaded = format!("{current}# old workers\n20 worker\n10 worker\n# programs\n5 a\n");
+        assert_eq!(old_workers(&reloaded), [20, 10]);
         assert_eq!(old_workers(current), [0; 0]);
     }
 
