@@ -21,13 +21,13 @@ use blixard_core::ports::meter::{GuestMeter, Meter, Space};
 use blixard_core::ports::places::{self, Places};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_model::VmId;
-use history::History;
 use parking_lot::Mutex;
-use rates::{Interval, Measurement};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{MeteredUnits, SampleSource, Samples, node};
+use history::History;
+use rates::{Interval, Measurement};
 
 /// How long a response is reused, so that the number of viewers does not add load.
 const REUSED_MS: u64 = 1000;

@@ -43,7 +43,6 @@ use blixard_server::{
     fencing,
 };
 use futures_util::StreamExt as _;
-use host::{FakeHost, Sockets};
 use system::{DataDisk, KernelEntropy, SystemClock};
 use tokio::net::UnixListener;
 use tonic::service::{InterceptorLayer, Routes};
@@ -51,6 +50,7 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Request, Status};
 
 use crate::HOME;
+use host::{FakeHost, Sockets};
 
 const FIRST: NodeId = NodeId(1);
 const FIRST_ROLES: [Role; 3] = [Role::Server, Role::Host, Role::Builder];
