@@ -37,7 +37,8 @@ impl ClusterState {
             // This rejection is not stored in the request deduplication table, so a retry of the request can succeed.
             return Err(Rejection::TooManyCalls);
         }
-        let (revision, term) = (position.revision(), position.term);
+        let revision = position.revision();
+        let term = position.term;
         let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
         let version_before = self.machine_version;
         let outcome = self.change(&envelope.command, context);

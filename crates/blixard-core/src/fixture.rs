@@ -198,7 +198,9 @@ pub(crate) fn starting(generation: u64) -> VmReport {
 
 /// Builds the command that sets or clears a VM's standby host, which prefetches the VM's closure for failover.
 pub(crate) fn standby(name: &str, epoch: u64, node: Option<u64>) -> Command {
-    let (vm, epoch, node) = (vm(name), Epoch(epoch), node.map(NodeId));
+    let vm = vm(name);
+    let epoch = Epoch(epoch);
+    let node = node.map(NodeId);
     Command::Placement(PlacementCommand::SetStandby { vm, epoch, node })
 }
 
@@ -376,7 +378,8 @@ impl Cluster {
         let StandbyChange { vm, epoch, node } = change.clone();
         self.ok(Command::Placement(PlacementCommand::SetStandby { vm: vm.clone(), epoch, node }));
         let standby = self.state.vms[&vm].standbys.next.clone().unwrap();
-        let (name, target) = (self.state.instance_name(&vm).to_string(), self.state.vms[&vm].target.0);
+        let name = self.state.instance_name(&vm).to_string();
+        let target = self.state.vms[&vm].target.0;
         self.ok(report(standby.node.0, &name, standby.epoch.0, copied(target, last_error)));
     }
 

@@ -88,7 +88,8 @@ impl AuditLog {
 
     fn with_file_limit(dir: &Path, node: NodeId, file_max: u64) -> io::Result<Self> {
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
-        let (dropped, written) = (Arc::<AtomicU64>::default(), broadcast::Sender::new(BATCHES_QUEUED));
+        let dropped = Arc::<AtomicU64>::default();
+        let written = broadcast::Sender::new(BATCHES_QUEUED);
         let writer = Writer::open(dir, node, file_max, Arc::clone(&dropped), written.clone())?;
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run(messages))?;
         let querying = Arc::new(Semaphore::new(1));

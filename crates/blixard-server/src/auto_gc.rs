@@ -76,7 +76,8 @@ mod tests {
 
     #[tokio::test]
     async fn collects_only_when_space_is_low_and_roots_have_changed_or_an_hour_has_passed() {
-        let (store, collector) = (Arc::new(FakeNix::new()), Arc::new(FakeCollector::with_free_bytes(100)));
+        let store = Arc::new(FakeNix::new());
+        let collector = Arc::new(FakeCollector::with_free_bytes(100));
         let mut auto_gc = AutoGc {
             store: store.clone(),
             collector: collector.clone(),

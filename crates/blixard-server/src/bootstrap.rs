@@ -27,7 +27,9 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
             Err(failure) => return Err(failure),
         }
     }
-    let (node, name, roles) = (server.node, name.clone(), roles.clone());
+    let node = server.node;
+    let name = name.clone();
+    let roles = roles.clone();
     if server.state.read(|state| state.nodes.contains_key(&node)) {
         // If another node has this node's name, the server still runs. `announce` logs it.
         introduce(server, &proposer, &Introduction { node, name, roles, address: None }).await?;
@@ -71,7 +73,8 @@ pub(crate) async fn introduce(
     let refusal = taken.or_else(|| (!is_allowed).then(|| reserved().into()));
     let name = if refusal.is_some() { &known.name } else { &wanted.name };
     if known.name != *name || known.roles != wanted.roles {
-        let (name, roles) = (name.clone(), wanted.roles.clone());
+        let name = name.clone();
+        let roles = wanted.roles.clone();
         proposer.submit(Command::RegisterNode { node, name, roles }).await?;
     }
     if let Some(address) = wanted.address.clone().filter(|here| known.address.as_ref() != Some(here)) {
@@ -85,7 +88,8 @@ pub(crate) async fn introduce(
 /// until the key is published.
 pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     let Some(builder) = &server.builder else { return Ok(()) };
-    let (node, key) = (server.node, builder.signer.key());
+    let node = server.node;
+    let key = builder.signer.key();
     let known = |state: &ClusterState| state.nodes.get(&node).is_some_and(|node| node.key == Some(key));
     if server.state.read(known) {
         return Ok(());
@@ -180,7 +184,8 @@ async fn attempt(
     // `cluster init` records the address itself.
     let has_authority = server.state.read(|state| state.registry.authority.is_some());
     let address = if has_authority { server.address.clone() } else { None };
-    let (name, roles) = (name.clone(), roles.clone());
+    let name = name.clone();
+    let roles = roles.clone();
     let taken = introduce(server, &server.proposer(), &Introduction { node, name, roles, address }).await?;
     announce_key(server).await?;
     announce_version(server, hold).await?;

@@ -256,7 +256,8 @@ impl Resolved {
     }
 
     fn nix_progress(&self) -> ProgressSink {
-        let (observer, log) = (Arc::clone(&self.observer), Arc::clone(&self.log));
+        let observer = Arc::clone(&self.observer);
+        let log = Arc::clone(&self.log);
         Arc::new(move |progress| {
             log.add(&progress);
             observer.nix_progress(progress);

@@ -102,7 +102,8 @@ impl Gate {
     }
 
     fn identify(&self, credential: &Credential) -> Result<Identity, Status> {
-        let (here, now) = (self.server.node, self.server.clock.wall());
+        let here = self.server.node;
+        let now = self.server.clock.wall();
         self.server.state.read(|state| credential.identify(state, here, now))
     }
 
@@ -268,7 +269,8 @@ impl tower::Service<Request<Body>> for Guarded {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (listener, routes) = (self.listener, self.routes.clone());
+        let listener = self.listener;
+        let routes = self.routes.clone();
         let method = methods::find(request.uri().path());
         if method.is_some_and(|method| self.is_internal(method, &request)) {
             return Box::pin(routes.oneshot(request));
@@ -280,7 +282,8 @@ impl tower::Service<Request<Body>> for Guarded {
         };
         let client = request.extensions().get::<ApiClient>();
         let anonymous = (listener == Listener::Api).then(|| Account::Address(client.map(ApiClient::address)));
-        let (gate, call) = (self.gate.clone(), Call { listener, method, credential, anonymous });
+        let gate = self.gate.clone();
+        let call = Call { listener, method, credential, anonymous };
         Box::pin(async move { Ok(gate.serve(call, routes, request).await) })
     }
 }

@@ -192,8 +192,8 @@ async fn deploy(
         })
     });
     let Some(order) = order else { return Ok(()) };
-    let (caller, observer) =
-        (Caller::unaudited(order.by, order.grants.clone()), Arc::new(Unattended::default()));
+    let caller = Caller::unaudited(order.by, order.grants.clone());
+    let observer = Arc::new(Unattended::default());
     let deployed =
         async { resolve(server, builds, hosts, order, observer.clone()).await?.deploy(None).await };
     let Err(error) = Box::pin(deployed).await else { return Ok(()) };

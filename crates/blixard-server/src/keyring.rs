@@ -307,7 +307,8 @@ mod tests {
 
     /// A keyring with a CA, and a node certificate issued on `day`.
     fn certified(dir: &tempfile::TempDir, day: u64) -> Keyring {
-        let (cluster, issued) = (ClusterId([7; 16]), UnixMillis(day * DAY_MS));
+        let cluster = ClusterId([7; 16]);
+        let issued = UnixMillis(day * DAY_MS);
         let files = KeyFiles::below(dir.path());
         files.save_authority(&Authority::create(cluster, issued).unwrap()).unwrap();
         let keyring = Keyring::open(files).unwrap();
@@ -364,7 +365,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn certificate_is_renewed_soon_after_clock_correction() {
         let dir = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
+        let keyring = certified(&dir, 3000);
+        let clock = CorrectedClock(Instant::now());
         let certify =
             |request: SigningRequest| std::future::ready(Ok(issue(&keyring, &request, clock.wall())));
         let renewals = run_certificate_renewal_with(&keyring, &clock, certify);
@@ -375,7 +377,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn renewal_backs_off_when_clocks_disagree() {
         let dir = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
+        let keyring = certified(&dir, 3000);
+        let clock = CorrectedClock(Instant::now());
         let asked = AtomicUsize::new(0);
         let certify = |request: SigningRequest| {
             asked.fetch_add(1, Ordering::Relaxed);
@@ -389,7 +392,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn revoked_certificate_is_replaced_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
+        let keyring = certified(&dir, 3000);
+        let clock = CorrectedClock(Instant::now());
         tokio::time::advance(Duration::from_secs(10)).await;
         let asked = AtomicUsize::new(0);
         let certify = |request: SigningRequest| {

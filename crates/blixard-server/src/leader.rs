@@ -40,7 +40,8 @@ const BACKLOG_ADVANCE_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(server: Server) {
     let mut raft_statuses = server.consensus.raft_statuses();
     let mut changes = server.state.changes();
-    let (mut planner, mut standby_scan) = (Planner::default(), scheduler::leader::StandbyScan::default());
+    let mut planner = Planner::default();
+    let mut standby_scan = scheduler::leader::StandbyScan::default();
     let mut timetable = task::leader::Timetable::default();
     let mut operation_scan = data::leader::OperationScan::default();
     let mut advanced_at = Instant::now();
@@ -90,7 +91,9 @@ async fn place(server: &Server, planner: &mut Planner) -> (usize, Option<UnixMil
     let plan = server.state.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
     let count = plan.placements.len();
     let proposals = plan.placements.into_iter().map(|placement| async move {
-        let (vm, node, epoch) = (&placement.vm, placement.node, placement.epoch);
+        let vm = &placement.vm;
+        let node = placement.node;
+        let epoch = placement.epoch;
         let span = placement_span(server, vm, node);
         match server.proposer().submit(Command::Place { vm: vm.clone(), node, epoch }).await {
             Ok(_) => tracing::info!(%vm, %node, %epoch, "placed VM"),
@@ -115,7 +118,8 @@ fn placement_span(server: &Server, vm: &VmId, node: NodeId) -> Span {
         return Span::none();
     }
     let span = server.state.read(|state| {
-        let (deployment, host) = (deployment_of(state, vm)?, &state.nodes.get(&node)?.name);
+        let deployment = deployment_of(state, vm)?;
+        let host = &state.nodes.get(&node)?.name;
         Some(tracing::trace_span!(target: TRACE_TARGET, "place", %deployment, %vm, %host, error = Empty))
     });
     span.unwrap_or_else(Span::none)

@@ -120,7 +120,8 @@ mod tests {
         local: Option<u32>,
         claimed: Option<Principal>,
     ) -> Result<Option<Principal>, tonic::Code> {
-        let (mut extensions, mut metadata) = (Extensions::default(), MetadataMap::new());
+        let mut extensions = Extensions::default();
+        let mut metadata = MetadataMap::new();
         if let Some(node) = caller {
             extensions.insert(CallingNode(node));
         }

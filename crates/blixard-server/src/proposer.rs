@@ -159,7 +159,8 @@ mod tests {
         let bench = Bench::elected(None);
         let machine_version = StateMachineVersion(1);
         let init = Command::InitCluster { cluster: ClusterId([1; 16]), machine_version };
-        let (node, name) = (blixard_model::NodeId(1), "old".parse().unwrap());
+        let node = blixard_model::NodeId(1);
+        let name = "old".parse().unwrap();
         let roles = [blixard_core::model::Role::Server].into();
         bench.elsewhere.append(init);
         bench.elsewhere.append(Command::RegisterNode { node, name, roles });

@@ -120,7 +120,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wait_lasts_for_hours_long_drain() {
-        let (is_empty, ended) = (AtomicBool::new(false), AtomicBool::new(false));
+        let is_empty = AtomicBool::new(false);
+        let ended = AtomicBool::new(false);
         let bench = Bench::elected(None);
         let wait = async {
             bench.server.wait(8 * 3_600_000, |_| is_empty.load(Ordering::Relaxed)).await.unwrap();

@@ -87,7 +87,8 @@ impl StateStore {
     }
 
     fn supporting(known: SupportedVersions, entries: u64) -> Self {
-        let (digests, assigned) = (Arc::new(Digests::every(entries)), Assigned::default());
+        let digests = Arc::new(Digests::every(entries));
+        let assigned = Assigned::default();
         Self { state: RwLock::default(), changes: ChangeNotifier::default(), digests, assigned, known }
     }
 
@@ -143,7 +144,8 @@ impl ReplicatedMachine for StateStore {
         self.digests.check(&envelope, self.known).map_err(halt)?;
         let outcome = {
             let mut state = self.state.write().map_err(|_| halt("an earlier command panicked".to_owned()))?;
-            let (before, machine_version) = (state.applied, state.machine_version);
+            let before = state.applied;
+            let machine_version = state.machine_version;
             let outcome = state.apply(&envelope, position);
             self.assigned.follow(&state, &envelope.command);
             if state.machine_version != machine_version {

@@ -60,7 +60,8 @@ pub fn policy_changes(state: &ClusterState, new: &Policy) -> Vec<String> {
     lines.extend(diff("notifications", &old, &new.notifications, |_, policy| {
         automation::receiver_facts(policy)
     }));
-    let (old, new) = (ingress_facts(&state.ingress.policy), ingress_facts(&new.ingress));
+    let old = ingress_facts(&state.ingress.policy);
+    let new = ingress_facts(&new.ingress);
     lines.extend(diff("ingress", &old, &new, |_, facts| facts.clone()));
     lines
 }
@@ -109,7 +110,8 @@ fn ingress_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
     warnings.extend(unknown.map(|name| format!("`ingress.nodes` names the unknown node {name}")));
     let loses = |domain| state.ingress.served(domain).is_some() && new.ingress.source_of(domain).is_none();
     for site in state.ingress.domains() {
-        let (workload, resource) = (site.workload, HostResource::Domain(site.domain.clone()));
+        let workload = site.workload;
+        let resource = HostResource::Domain(site.domain.clone());
         if new.tenants.get(workload.tenant()).is_some_and(|tenant| !tenant.allow.permits(&resource)) {
             warnings.push(format!("VM {workload} keeps {resource}, which the policy does not allow"));
         }
@@ -294,7 +296,8 @@ fn quota_warnings(state: &ClusterState, new: &Policy) -> Vec<String> {
         for resource in QuotaResource::ALL {
             let used = used.of(resource);
             if let Some(quota) = tenant.quota.of(resource).filter(|quota| used > *quota) {
-                let (used, quota) = (resource.describe(used), resource.amount(quota));
+                let used = resource.describe(used);
+                let quota = resource.amount(quota);
                 warnings.push(format!("tenant {name} uses {used}, above its quota of {quota}"));
             }
         }

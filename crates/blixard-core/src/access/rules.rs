@@ -63,7 +63,8 @@ impl ClusterState {
     /// Everything that [`Self::check_tenant_limits`] would refuse.
     pub(crate) fn exceeded_limits(&self, defined: &BTreeMap<&VmId, &Definition>) -> Vec<AccessRejection> {
         let Some(policy) = &self.access.policy else { return Vec::new() };
-        let (mut quotas, mut found) = (BTreeMap::new(), Vec::new());
+        let mut quotas = BTreeMap::new();
+        let mut found = Vec::new();
         for (&id, spec) in defined {
             let Some(tenant) = policy.tenants.get(id.tenant()) else { continue };
             quotas.insert(id.tenant(), tenant.quota);

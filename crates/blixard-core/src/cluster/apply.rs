@@ -183,7 +183,8 @@ impl ClusterState {
         if node.departure == Departure::NotRequested {
             return Err(Refused::NotLeaving { name: node.name.clone() }.into());
         }
-        let (name, was_server) = (node.name.clone(), node.roles.contains(&Role::Server));
+        let name = node.name.clone();
+        let was_server = node.roles.contains(&Role::Server);
         self.nodes.remove(&id);
         self.network.tunnels.remove(&id);
         self.network.reports.remove(&id);

@@ -35,7 +35,8 @@ pub struct Listed {
 
 impl Listed {
     pub fn of(node: &Node) -> Self {
-        let (name, roles) = (node.name.clone(), node.roles.clone());
+        let name = node.name.clone();
+        let roles = node.roles.clone();
         Self { name, roles, address: node.address.clone(), certificates: node.certificates.clone() }
     }
 }
@@ -43,7 +44,8 @@ impl Listed {
 impl Directory {
     pub fn of(state: &ClusterState) -> Self {
         let registry = &state.registry;
-        let (highest_node, highest_serial) = (registry.highest_node, registry.highest_serial);
+        let highest_node = registry.highest_node;
+        let highest_serial = registry.highest_serial;
         let nodes = state.nodes.iter().map(|(&id, node)| (id, Listed::of(node))).collect();
         Self { nodes, highest_node, highest_serial }
     }

@@ -172,7 +172,8 @@ impl View<'_> {
 
     /// The next set of Raft voters, if they differ from the current ones and both sets have a healthy majority.
     fn possible_voters(&self) -> Option<BTreeSet<NodeId>> {
-        let (voters, next) = (self.voters(), self.next_voters());
+        let voters = self.voters();
+        let next = self.next_voters();
         (next != voters && self.has_healthy_majority(&voters) && self.has_healthy_majority(&next))
             .then_some(next)
     }

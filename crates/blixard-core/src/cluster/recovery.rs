@@ -167,7 +167,8 @@ fn next_incarnation(last: Incarnation, now: UnixMillis) -> Incarnation {
 impl Recovery {
     /// The replicated command that completes the recovery by starting a new cluster incarnation.
     pub fn command(&self) -> Command {
-        let (incarnation, survivor) = (self.incarnation, Some(self.survivor));
+        let incarnation = self.incarnation;
+        let survivor = Some(self.survivor);
         Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor })
     }
 
@@ -203,7 +204,8 @@ impl Recovery {
             }
         }
         // Only `apply` knows which nodes can be removed, so try the removal commands on a copy of the cluster state.
-        let (mut trial, mut request) = (state.clone(), 0_u128);
+        let mut trial = state.clone();
+        let mut request = 0_u128;
         // Clear the copy's deduplication table, or an earlier request with the same ID would return its old outcome.
         trial.requests = crate::model::RequestLog::default();
         let mut accepts = |command| {
@@ -335,7 +337,8 @@ mod tests {
             let node = cluster.state.nodes.get_mut(&NodeId(id)).unwrap();
             node.certificates.push_back(CertificateSerial(serial));
         }
-        let (roles, expires) = ([Role::Host].into(), UnixMillis(u64::MAX));
+        let roles = [Role::Host].into();
+        let expires = UnixMillis(u64::MAX);
         let token = Token { roles, expires, used: None, name: None };
         cluster.state.registry.tokens.insert(Sha256Hash([7; 32]), token);
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();

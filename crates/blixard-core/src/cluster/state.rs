@@ -203,8 +203,11 @@ pub struct HostPolicy {
 
 impl Default for HostPolicy {
     fn default() -> Self {
-        let (labels, tenants, hypervisors) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        let (sharing, devices) = (Sharing::default(), BTreeSet::new());
+        let labels = BTreeMap::new();
+        let tenants = BTreeSet::new();
+        let hypervisors = BTreeSet::new();
+        let sharing = Sharing::default();
+        let devices = BTreeSet::new();
         Self { labels, cpu_overcommit: CPU_OVERCOMMIT, tenants, hypervisors, sharing, devices }
     }
 }

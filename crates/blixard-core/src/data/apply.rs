@@ -129,7 +129,8 @@ impl ClusterState {
             Some(reason) => OperationResult::Failed(cut(reason).into()),
             None => OperationResult::Cancelled("a user cancelled it".to_owned()),
         };
-        let (vm, is_backup) = (operation.vm.clone(), self.is_tracked_backup(operation));
+        let vm = operation.vm.clone();
+        let is_backup = self.is_tracked_backup(operation);
         if is_backup {
             // Otherwise the schedule would repeat it at once.
             self.record_backup(Some(&vm), Err(format!("operation {id} was cancelled")), context);

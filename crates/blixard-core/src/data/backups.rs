@@ -86,7 +86,9 @@ pub fn removable<'a>(
     now: UnixMillis,
     is_expired: impl Fn(&ListedBackup) -> bool,
 ) -> Vec<&'a ListedBackup> {
-    let (mut volumes, mut data, mut removable) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let mut volumes = BTreeSet::new();
+    let mut data = BTreeSet::new();
+    let mut removable = Vec::new();
     let past = all.iter().filter(|backup| !backup.taken.is_future(now));
     for backup in past.rev().filter(|backup| series.is_empty() || backup.belongs_to(series)) {
         let known = volumes.len() + data.len();

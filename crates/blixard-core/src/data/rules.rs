@@ -61,7 +61,8 @@ impl ClusterState {
             OperationRequest::Backup { repository, initializes }
             | OperationRequest::PinnedBackup { repository, initializes } => {
                 self.usable_repository(id.tenant(), repository)?;
-                let (repository, initializes) = (repository.clone(), *initializes);
+                let repository = repository.clone();
+                let initializes = *initializes;
                 if self.volumes.contains_key(id) && self.blocker_needing_choice(id).is_some() {
                     // The backup would count as the newest data.
                     return Err(Refused::Blocked { vm: id.clone() }.into());
@@ -149,7 +150,8 @@ impl ClusterState {
             let has_data = volume.made == Creation::Created && volume.disposition == VolumeDisposition::Keep;
             has_data && !is_left(&volume.image) && select(name)
         });
-        let (mut node, mut images) = (None, Images::new());
+        let mut node = None;
+        let mut images = Images::new();
         for (name, volume) in created {
             let host = self.host_for(id, name, volume);
             if *node.get_or_insert(host) != host {
@@ -301,13 +303,15 @@ impl ClusterState {
         wanted_mib: u64,
         freed_mib: u64,
     ) -> Result<(), Rejection> {
-        let (id, tenant) = (&operation.vm, operation.vm.tenant());
+        let id = &operation.vm;
+        let tenant = operation.vm.tenant();
         let leaving = self.data.snapshots_of(id).filter(|(_, snapshot)| snapshot.deleting);
         let freed_mib = freed_mib + leaving.map(|(_, snapshot)| snapshot.counted_mib()).sum::<u64>();
         if let Some(quota) = self.disk_quota_mib(tenant) {
             let wanted = (self.disk_use_mib(tenant) + wanted_mib).saturating_sub(freed_mib);
             if wanted > quota {
-                let (tenant, resource) = (tenant.clone(), QuotaResource::Disk);
+                let tenant = tenant.clone();
+                let resource = QuotaResource::Disk;
                 return Err(AccessRejection::QuotaExceeded { tenant, resource, wanted, quota }.into());
             }
         }
@@ -317,7 +321,8 @@ impl ClusterState {
         };
         let used = self.usage(node).disk_mib.saturating_sub(freed_mib);
         if used + wanted_mib > capacity {
-            let (free_mib, wanted_mib) = (capacity.saturating_sub(used), operation.size_mib());
+            let free_mib = capacity.saturating_sub(used);
+            let wanted_mib = operation.size_mib();
             return Err(
                 Refused::NoSpace { vm: id.clone(), node: host.name.clone(), wanted_mib, free_mib }.into()
             );

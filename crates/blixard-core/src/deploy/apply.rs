@@ -195,7 +195,8 @@ impl ClusterState {
         let owner = self.vms.get(vm).map(|present| &present.source);
         match (owner, source) {
             (Some(owner), Some(source)) if owner != source => {
-                let (owner, source_id) = (owner.clone(), source.clone());
+                let owner = owner.clone();
+                let source_id = source.clone();
                 Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id })
             }
             _ => Ok(()),

@@ -295,7 +295,8 @@ mod tests {
 
     #[test]
     fn history_forgets_the_oldest_flake() {
-        let (mut history, mut sizer) = (BatchHistory::default(), fresh());
+        let mut history = BatchHistory::default();
+        let mut sizer = fresh();
         sizer.ran_out_of_memory(2);
         (0..=FLAKES_REMEMBERED).for_each(|flake| history.remember(flake.to_string(), sizer.clone()));
         assert_eq!(["0", "1"].map(|flake| history.recall(flake, fresh()).next(99)), [6, 1]);

@@ -128,7 +128,8 @@ fn split_name(name: &str) -> (&str, &str) {
 
 /// Returns the changed packages, and the number of packages that were only rebuilt.
 fn package_changes(old: &Packages<'_>, new: &Packages<'_>) -> (Vec<PackageChange>, u64) {
-    let (mut changes, mut rebuilt) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut rebuilt = 0;
     for (&name, change) in differences(old, new) {
         let (versions_before, size_before) = summary(old.get(name));
         let (versions, size) = summary(new.get(name));
@@ -155,7 +156,8 @@ fn summary(paths: Option<&BTreeSet<&ListedPath>>) -> (Vec<String>, u64) {
 }
 
 pub(super) fn unit_changes(old: &GuestContents, new: &GuestContents) -> Vec<UnitChange> {
-    let (old, new) = (units(old), units(new));
+    let old = units(old);
+    let new = units(new);
     differences(&old, &new).map(|(&name, change)| UnitChange { name: name.to_owned(), change }).collect()
 }
 

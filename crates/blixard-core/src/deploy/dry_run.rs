@@ -98,7 +98,8 @@ pub fn preview_built<'a>(
 ) -> Result<Vec<VmPreview>, Rejection> {
     // Placeholder request and deployment IDs for the dry run. No request is sent with them, and the copy of the state
     // is discarded.
-    let (request, deployment) = (RequestId([0xff; 16]), DeploymentId([0xff; 16]));
+    let request = RequestId([0xff; 16]);
+    let deployment = DeploymentId([0xff; 16]);
     let FlakeIdentity { source, named } = flake.into();
     let command = Command::Deploy(Deploy {
         deployment,
@@ -214,7 +215,8 @@ pub fn in_other_tenants<'a>(
     by: Option<Principal>,
     listed: &BTreeSet<VmId>,
 ) -> Vec<VmId> {
-    let (flake, scope) = (flake.into(), state.flake_scope(listed));
+    let flake = flake.into();
+    let scope = state.flake_scope(listed);
     let grants = by.map_or_else(Grants::admin, |by| state.grants(by));
     let left = state.vms.iter().filter(|(id, vm)| {
         !scope.contains(id)
@@ -242,8 +244,8 @@ pub fn check_machine<'a>(
         if target.is_some_and(|target| state.specs.get(&target.spec) == Some(spec)) {
             continue;
         }
-        let (owner, source_id) =
-            (flake.source.on(&state.name_of(theirs)), flake.source.on(&state.name_of(ours)));
+        let owner = flake.source.on(&state.name_of(theirs));
+        let source_id = flake.source.on(&state.name_of(ours));
         return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
     }
     Ok(())

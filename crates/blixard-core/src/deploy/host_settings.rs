@@ -63,7 +63,8 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
     let hosts = || state.nodes.values().filter_map(|node| Some(&node.session.as_ref()?.facts));
     let settings: Vec<_> = hosts().map(NodeFacts::settings).collect();
     let mut lines = links(&settings, specs);
-    let (mut values, mut lists) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
+    let mut values = BTreeMap::new();
+    let mut lists = BTreeMap::<_, BTreeSet<_>>::new();
     let shares = || specs.iter().flat_map(|spec| items(spec, "shares"));
     let written = shares().filter(|share| is_written(share)).map(|share| text(share, "source"));
     let nesting =
@@ -90,7 +91,8 @@ pub fn missing(state: &ClusterState, specs: &[Value]) -> Option<String> {
         }
     }
     for volume in specs.iter().flat_map(|spec| items(spec, "volumes")) {
-        let (name, image) = (text(volume, "name"), text(volume, "image"));
+        let name = text(volume, "name");
+        let image = text(volume, "image");
         if text(volume, "kind") == "shared" {
             if !hosts().flat_map(|host| host.shared.keys()).any(|shared| shared.as_str() == name) {
                 let path =

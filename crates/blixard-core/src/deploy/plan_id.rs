@@ -81,7 +81,8 @@ mod tests {
         let mut cluster = Cluster::with_hosts(&[]);
         cluster.deploy("web", "a", spec(100));
         cluster.deploy("db", "a", spec(100));
-        let (plain, pruning) = (id(&cluster, "z", 100, &[]), id(&cluster, "z", 100, &["db"]));
+        let plain = id(&cluster, "z", 100, &[]);
+        let pruning = id(&cluster, "z", 100, &["db"]);
         cluster.deploy("db", "b", spec(100));
         assert_eq!(id(&cluster, "z", 100, &[]), plain);
         assert_ne!(id(&cluster, "z", 100, &["db"]), pruning);

@@ -96,7 +96,8 @@ fn stage_of_step(
     turns: &BTreeMap<VmId, Wait>,
 ) -> Option<Stage> {
     let id = &deployed.vm;
-    let (vm, (_, deployment, step)) = (state.vms.get(id)?, state.latest_step(id)?);
+    let vm = state.vms.get(id)?;
+    let (_, deployment, step) = state.latest_step(id)?;
     let is_past = deployed.change == VmChange::Unchanged && !deployment.is_open() && vm.target == step.after;
     if step.after != deployed.generation || is_past || rollback_of(state, deployed).is_some() {
         return None;

@@ -19,7 +19,9 @@ pub fn plan(
     absent: Option<&BTreeSet<VmId>>,
 ) -> (BTreeMap<VmId, VmId>, Vec<Rejection>) {
     let workloads = workloads_of(vms.iter().map(|vm| &vm.vm), &rollout.settings);
-    let (mut renames, mut taken, mut refused) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    let mut renames = BTreeMap::new();
+    let mut taken = BTreeSet::new();
+    let mut refused = Vec::new();
     for ValidatedVm { vm: new, definition, .. } in vms {
         let workload = workloads.get(new).copied().unwrap_or(new);
         let Some(from) = &definition.former_id() else {

@@ -69,7 +69,8 @@ pub fn in_other_git_state(source: &LockedSource) -> Option<LockedSource> {
         (None, Some(dirty)) => (Some(dirty.strip_suffix("-dirty")?.to_owned()), None),
         _ => return None,
     };
-    let (rev_count, git) = (rev.as_ref().map(|_| 1), Some(GitTree { dirty_rev, submodules: git.submodules }));
+    let rev_count = rev.as_ref().map(|_| 1);
+    let git = Some(GitTree { dirty_rev, submodules: git.submodules });
     Some(LockedSource { rev, rev_count, git, ..source.clone() })
 }
 

@@ -139,7 +139,8 @@ impl Undone {
                 existed.entry(id).or_insert(was_there);
             }
         }
-        let (deleted, mut earlier) = (self.deleted_since(state), BTreeMap::new());
+        let deleted = self.deleted_since(state);
+        let mut earlier = BTreeMap::new();
         for (number, record) in self.of_flake(state).filter(|(number, _)| *number < self.from) {
             for (id, step) in &record.steps {
                 earlier.insert(id, deleted.contains(id) || step.deleted && Some(number) == self.to);
@@ -155,7 +156,8 @@ impl Undone {
     /// The VMs whose deletion began after the restored state. No record lists the VMs that `--prune` or `vm delete`
     /// removed, but the events have the recent ones.
     fn deleted_since(self, state: &ClusterState) -> BTreeSet<&VmId> {
-        let (mut requested, mut deleted) = (BTreeSet::new(), BTreeSet::new());
+        let mut requested = BTreeSet::new();
+        let mut deleted = BTreeSet::new();
         let Some(named) = state.rollouts.deployments.get(&self.named()) else { return deleted };
         // The restored deployment prunes after its commit, and those deletions belong to it.
         let ended = self.to.and(named.end).map(|end| end.at);

@@ -80,8 +80,10 @@ pub fn erased_by(before: &ClusterState, envelope: &Envelope) -> Option<VmId> {
     position.index += 1;
     after.apply(envelope, position).ok()?;
     let restarts = |id: &VmId| {
-        let (old, new) = (before.next_generation(id)?, after.next_generation(id)?);
-        let (old_spec, new_spec) = (before.specs.get(&old.spec)?, after.specs.get(&new.spec)?);
+        let old = before.next_generation(id)?;
+        let new = after.next_generation(id)?;
+        let old_spec = before.specs.get(&old.spec)?;
+        let new_spec = after.specs.get(&new.spec)?;
         let is_same = old.closure == new.closure && guest_sees_same(old_spec, new_spec);
         let switches = new_spec.switches() && boot_view(old_spec) == boot_view(new_spec);
         Some(old.secrets_at != new.secrets_at || !is_same && !switches)

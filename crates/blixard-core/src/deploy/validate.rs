@@ -219,7 +219,8 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
     let mut problems = Vec::new();
     let mut names = AdmittedNames::default();
     for mut vm in evaluated {
-        let (output, attribute) = (vm.output, vm.attribute.clone());
+        let output = vm.output;
+        let attribute = vm.attribute.clone();
         let adopted = AdoptedItems::take(&mut vm.spec);
         let (host, refusals) = match output {
             FlakeOutput::Microvms => (None, None),
@@ -310,7 +311,8 @@ impl AdmittedNames {
 
 /// All problems of a converted guest. Parsing stops at the first, so it is repeated without the part that has failed.
 fn obstacles(mut spec: Value, refusals: Vec<String>) -> Vec<ValidationProblem> {
-    let (mut found, mut removed) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut removed = Vec::new();
     while spec.get("schema").is_some()
         && let Err(mut problems) = admit_spec(&spec)
     {

@@ -61,7 +61,8 @@ fn assign_waves<'a>(
     deployment: &'a Deployment,
     queue: impl Fn(&VmId, &[Member<'a>]) -> Queue<'a>,
 ) -> BTreeMap<VmId, Position> {
-    let (workloads, all_settings) = (workloads(state, deployment), &state.rollouts.settings);
+    let workloads = workloads(state, deployment);
+    let all_settings = &state.rollouts.settings;
     let mut names = sorted(&all_settings.iter().collect()).unwrap_or_default();
     // A rollback reverses the order of the workloads.
     let goes_back = deployment.kind.is_rollback();
@@ -75,7 +76,8 @@ fn assign_waves<'a>(
             predecessors.entry(second).or_default().push(first);
         }
     }
-    let (mut positions, mut last_waves) = (BTreeMap::new(), BTreeMap::<&VmId, u32>::new());
+    let mut positions = BTreeMap::new();
+    let mut last_waves = BTreeMap::<&VmId, u32>::new();
     for name in names {
         let max_parallel = all_settings.get(name).map_or(1, |settings| settings.max_parallel);
         let earlier = predecessors.get(name).into_iter().flatten();

@@ -135,7 +135,8 @@ impl ClusterState {
     /// unless that has already happened (lease rule R11).
     fn declare_lost(&mut self, node: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
-        let (newly, waited) = (host.presence == Presence::Present, host.presence == Presence::Lost);
+        let newly = host.presence == Presence::Present;
+        let waited = host.presence == Presence::Lost;
         if newly {
             host.presence = Presence::DeclaredLost;
             self.note(context, EventKind::NodeDeclaredLost { node });

@@ -202,7 +202,8 @@ impl Index {
     }
 
     fn assign(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId, set: &mut AssignmentSet) {
-        let (name, spare) = (state.instance_name(id).for_host(), state.spare_name(id));
+        let name = state.instance_name(id).for_host();
+        let spare = state.spare_name(id);
         let copy = self.arriving_copy(state, id, host).or_else(|| self.copy(state, vm, host));
         set.assignments.extend(self.reservation(state, id, host).map(|reserved| (name.clone(), reserved)));
         if [vm.last_host, vm.came_from].contains(&Some(host)) || copy.is_some() && spare.is_some() {
@@ -250,8 +251,10 @@ impl Index {
         in_partition: InPartition,
     ) -> Option<Box<RunIntent>> {
         let vm = state.vms.get(id)?;
-        let (closure, mut spec) = (vm.target_generation()?.closure.clone(), state.target_spec(vm)?.clone());
-        let (volumes, network) = (volumes(state, id, &spec), Attachment::of(state, id, &spec));
+        let closure = vm.target_generation()?.closure.clone();
+        let mut spec = state.target_spec(vm)?.clone();
+        let volumes = volumes(state, id, &spec);
+        let network = Attachment::of(state, id, &spec);
         spec.placement.on_partition = in_partition.for_host(&spec);
         // No host needs these keys.
         (spec.live_migration, spec.placement.move_policy) = (false, MovePolicy::Auto);
@@ -262,8 +265,8 @@ impl Index {
         if let Some(identity) = &mut spec.identity
             && (!state.instance_name(id).is_named(owner) || state.key_name(owner) != owner)
         {
-            let (host_name, machine_id) =
-                (identity.host_name_of(owner), identity.machine_id_of(state.key_name(owner)));
+            let host_name = identity.host_name_of(owner);
+            let machine_id = identity.machine_id_of(state.key_name(owner));
             (identity.host_name, identity.machine_id) = (Some(host_name), Some(machine_id));
         }
         let lans = spec.network.iter_mut().flat_map(|network| &mut network.lans);
@@ -276,7 +279,8 @@ impl Index {
                 volume.size_mib = record.size_mib;
             }
         }
-        let (sources, continues) = (self.sources(state, &closure, host), state.continued_generation(vm));
+        let sources = self.sources(state, &closure, host);
+        let continues = state.continued_generation(vm);
         Some(Box::new(RunIntent {
             generation: vm.target,
             closure,
@@ -322,7 +326,8 @@ impl Index {
     /// generation exists, and so does the current or last host. A previous host keeps it until the VM runs elsewhere. A
     /// standby host has reported its copy.
     fn sources(&self, state: &ClusterState, closure: &ClosureRef, host: NodeId) -> Vec<NodeId> {
-        let (mut builders, mut hosts) = (Vec::new(), Vec::new());
+        let mut builders = Vec::new();
+        let mut hosts = Vec::new();
         for vm in self.vms_with(closure).filter_map(|id| state.vms.get(id)) {
             for (number, generation) in
                 vm.generations.iter().filter(|(_, generation)| generation.closure == *closure)
@@ -345,7 +350,8 @@ impl Index {
 
 /// Gives HTTP checks their `Host` header if the host's network map lacks it, because another VM still serves the domain.
 fn name_contested_hosts(state: &ClusterState, id: &VmId, spec: &mut Definition) {
-    let (ingress, workload) = (&state.ingress, state.workload_of(id));
+    let ingress = &state.ingress;
+    let workload = state.workload_of(id);
     let is_contested = ingress.waiting.contains_key(workload)
         || !ingress.contested.is_empty()
             && ingress.claims_of(workload).any(|site| ingress.contested.contains_key(&site.location()));

@@ -61,7 +61,8 @@ impl ClockWatch {
             self.since = Some((boot, raw));
             return self.trust;
         };
-        let (by_boot, by_raw) = (boot.since(boot_then), raw.0.saturating_sub(raw_then.0));
+        let by_boot = boot.since(boot_then);
+        let by_raw = raw.0.saturating_sub(raw_then.0);
         let apart = by_boot.abs_diff(by_raw);
         if apart > by_raw.max(by_boot) / CLOCK_RATE_ERROR + READING_MS {
             (self.trust, self.since) = (Trust::Off, Some((boot, raw)));
@@ -78,7 +79,9 @@ mod tests {
 
     /// Samples both clocks every 500 raw ms. `rates` are those of the boot clock, in thousandths.
     fn watched(rates: &[u64]) -> Vec<Trust> {
-        let (mut watch, mut boot, mut raw) = (ClockWatch::default(), 0, 0);
+        let mut watch = ClockWatch::default();
+        let mut boot = 0;
+        let mut raw = 0;
         let mut seen = Vec::new();
         for rate in rates {
             seen.push(watch.observe(BootMillis(boot / 1000), RawMillis(raw)));
@@ -115,8 +118,9 @@ mod tests {
 
     #[test]
     fn untrusted_clock_blocks_renewal_across_daemon_restarts() {
-        let (nothing, endless, until) =
-            (LeaseDeadline::Nothing, LeaseDeadline::Endless, LeaseDeadline::Until(BootMillis(1)));
+        let nothing = LeaseDeadline::Nothing;
+        let endless = LeaseDeadline::Endless;
+        let until = LeaseDeadline::Until(BootMillis(1));
         for (term, leased) in [(until, false), (until, true), (nothing, true)] {
             assert!(!may_renew(Trust::Off, term, leased), "{term:?} {leased}");
             assert!(may_renew(Trust::Steady, term, leased), "{term:?} {leased}");
@@ -128,7 +132,9 @@ mod tests {
 
     #[test]
     fn restarting_daemons_still_detect_slewed_clock() {
-        let (mut boot, mut raw, mut left) = (1000, 1000, None);
+        let mut boot = 1000;
+        let mut raw = 1000;
+        let mut left = None;
         for daemon in 0..20 {
             let mut watch = ClockWatch::after(left);
             let trust = watch.observe(BootMillis(boot), RawMillis(raw));
@@ -141,7 +147,8 @@ mod tests {
 
     #[test]
     fn small_correction_during_long_downtime_is_trusted() {
-        let (day, slewed) = (86_400_000, 300);
+        let day = 86_400_000;
+        let slewed = 300;
         let mut watch = ClockWatch::after(Some((BootMillis(5000), RawMillis(4000))));
         assert_eq!(watch.observe(BootMillis(5000 + day + slewed), RawMillis(4000 + day)), Trust::Steady);
     }

@@ -205,7 +205,8 @@ impl LeaderLeases {
             self.from = now;
         }
         let mut duties = self.expired_waits(state, now);
-        let (expired, stamp) = (self.extensions.expired(state, self.from, now), self.stamp);
+        let expired = self.extensions.expired(state, self.from, now);
+        let stamp = self.stamp;
         duties.extend(expired.into_iter().map(|(node, since)| FenceCommand::EndExtension {
             node,
             since,
@@ -241,7 +242,9 @@ impl LeaderLeases {
     /// Commits a change of the lease timings, or allows VM placement again after a recovery, once this leader has
     /// waited for all earlier leases to expire.
     fn expired_waits(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
-        let (fencing, from, stamp) = (&state.fencing, self.from, self.stamp);
+        let fencing = &state.fencing;
+        let from = self.from;
+        let stamp = self.stamp;
         let waited = |since: BootMillis| now.since(since.max(from));
         // A second change of the lease timings may follow the first between two ticks. Each one gets its own wait.
         let seen = self.pending_change.filter(|(of, _)| *of == fencing.pending_change_since);

@@ -152,7 +152,8 @@ fn further_links(
 ) -> Result<Vec<Vec<Vec<String>>>, NoLan> {
     let mut links = Vec::new();
     for (name, mac) in spec.lans() {
-        let (tap, outer) = (format!("lan-{name}"), format!("outer{}", links.len()));
+        let tap = format!("lan-{name}");
+        let outer = format!("outer{}", links.len());
         let lan = layout.lans.get(name).ok_or_else(|| NoLan(format!("network.lans.{name}")))?;
         let mut setup = add_tap(namespace, &tap, spec);
         if !spec.isolated
@@ -163,7 +164,8 @@ fn further_links(
         links.push(setup);
     }
     for Interface { id, mac, bridge, macvtap, .. } in spec.host_interfaces().filter(|_| has_tap(spec)) {
-        let (mut setup, outer) = (add_tap(namespace, id, spec), format!("outer{}", links.len()));
+        let mut setup = add_tap(namespace, id, spec);
+        let outer = format!("outer{}", links.len());
         if let Some(macvtap) = macvtap {
             setup.extend(on_lan(namespace, [id, &outer], mac, &macvtap.link, macvtap.mode));
         } else {

@@ -40,7 +40,8 @@ pub struct HostLayout {
 
 impl Default for HostLayout {
     fn default() -> Self {
-        let (state_dir, runtime_dir) = ("/var/lib/blixard".to_owned(), "/run/blixard-vms".to_owned());
+        let state_dir = "/var/lib/blixard".to_owned();
+        let runtime_dir = "/run/blixard-vms".to_owned();
         let lease_program = "/usr/local/bin/blixard-lease".to_owned();
         Self {
             state_dir,

@@ -110,7 +110,8 @@ pub fn run_unit(
     let kept = spec.placement.on_partition == OnPartition::Keep;
     let lease = if kept { None } else { lease };
     let vcpus = u64::from(spec.resources.vcpus);
-    let (working_directory, runtime_directory) = (layout.vm_state_dir(vm), layout.vm_runtime_dir(vm));
+    let working_directory = layout.vm_state_dir(vm);
+    let runtime_directory = layout.vm_runtime_dir(vm);
     TransientUnit {
         name: RunUnitName::of(vm),
         description: format!("Blixard VM {vm}, generation {}", run.generation),

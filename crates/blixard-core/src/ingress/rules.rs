@@ -91,7 +91,8 @@ impl ClusterState {
         let mut below: BTreeSet<_> =
             old.iter().map(|site| (site.domain.wildcard(), site.workload.tenant())).collect();
         for Site { domain, path, workload, .. } in new {
-            let (vm, tenant) = (workload.clone(), workload.tenant());
+            let vm = workload.clone();
+            let tenant = workload.tenant();
             if self.network.range.is_none() {
                 found.push(Refused::NeedsNetwork { vm: vm.clone() }.into());
             }

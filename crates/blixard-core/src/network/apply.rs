@@ -68,7 +68,8 @@ impl ClusterState {
         }
         self.check_range(range, &BTreeSet::new(), None)?;
         let network = &mut self.network;
-        let (vms, tunnels) = (std::mem::take(&mut network.addresses), std::mem::take(&mut network.tunnels));
+        let vms = std::mem::take(&mut network.addresses);
+        let tunnels = std::mem::take(&mut network.tunnels);
         (network.range, network.cursor, network.range_revision) = (Some(range), 0, context.revision);
         network.addresses = vms.keys().cloned().zip(network.allocate(vms.len())).collect();
         let free = network.allocate(tunnels.len());

@@ -98,7 +98,8 @@ impl ProxyConfig {
         let is_used =
             |port: &u16| host.settings.behind_proxy.is_none() && !published.contains(&(Protocol::Tcp, *port));
         let ports: BTreeSet<u16> = PROXY_PORTS.into_iter().filter(is_used).collect();
-        let (backends, mut files) = (Backends::of(map), Files::default());
+        let backends = Backends::of(map);
+        let mut files = Files::default();
         let body = [
             global(
                 backends

@@ -54,7 +54,9 @@ pub fn table(map: &NetworkMap, node: NodeId, underlay: &Underlay) -> Option<Stri
     // The machines beside the nodes have global addresses too. Most sites get at least a /56.
     let site = |host: &&Ipv6Addr| format!("{}/56", Ipv6Addr::from_bits(host.to_bits() >> 72 << 72));
     let sites = list(hosts.iter().map(site).collect::<BTreeSet<_>>());
-    let (hosts, guest, mut limits) = (list(hosts), format!("\"{LINK_PREFIX}*\""), String::new());
+    let hosts = list(hosts);
+    let guest = format!("\"{LINK_PREFIX}*\"");
+    let mut limits = String::new();
     for vm in vms {
         let source = format!("ip6 saddr {}", address_of(vm.address));
         for limit in vm.limits.iter().filter(|limit| !limit.egress.is_all()) {

@@ -218,16 +218,18 @@ impl MapVm {
             let entry = Self { node: None, ..Self::of_record(state, &owner, address)? };
             (owner, entry)
         };
-        let (is_spare, instance_of) =
-            (owner != *id, Some(owner).filter(|owner| !state.instance_name(id).is_named(owner)));
+        let is_spare = owner != *id;
+        let instance_of = Some(owner).filter(|owner| !state.instance_name(id).is_named(owner));
         // Through `group`, older hosts too find an instance under its VM's name.
         let group = entry.group.clone().or_else(|| instance_of.clone());
         Some(Self { healthy: entry.healthy && !is_spare, group, instance_of, is_spare, ..entry })
     }
 
     fn of_record(state: &ClusterState, id: &VmId, address: Ipv4Addr) -> Option<Self> {
-        let (vm, owner) = (state.vms.get(id)?, state.owner_of(id));
-        let (node, running) = (vm.run.host(), state.spec_that_runs(vm));
+        let vm = state.vms.get(id)?;
+        let owner = state.owner_of(id);
+        let node = vm.run.host();
+        let running = state.spec_that_runs(vm);
         let host = node.and_then(|node| state.nodes.get(&node));
         let group = vm.rollout.group.clone().or_else(|| vm.rollout.beside.clone());
         let is_ready =

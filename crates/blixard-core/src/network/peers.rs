@@ -116,8 +116,9 @@ mod tests {
             map.vms.values_mut().find(|vm| vm.address == address(3)).unwrap().node = node.map(NodeId);
             map.peers(NodeId(3), &Underlay::new())
         };
-        let (before, stopped, moved) =
-            (peers_with_db_on(Some(2)), peers_with_db_on(None), peers_with_db_on(Some(1)));
+        let before = peers_with_db_on(Some(2));
+        let stopped = peers_with_db_on(None);
+        let moved = peers_with_db_on(Some(1));
         let none = PeerChanges::default;
         assert_eq!(PeerChanges::between(&before, &before), none());
         let withdraw = vec![address(3)];

@@ -101,7 +101,8 @@ pub(super) fn example_site() -> super::sites::MapSite {
 pub(super) fn example_with_replicas() -> NetworkMap {
     use super::map::MapVm;
 
-    let (mut map, group) = (example(), "shop/web".parse().unwrap());
+    let mut map = example();
+    let group = "shop/web".parse().unwrap();
     let web = map.vms.remove(&group).unwrap();
     for index in 0..3 {
         let address = Ipv4Addr::new(10, 213, 0, 10 + index);

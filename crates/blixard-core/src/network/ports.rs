@@ -116,7 +116,8 @@ impl PortTable {
     /// Whether the rules would translate the flow differently today. `local_addresses` are the host's.
     pub fn is_stale(&self, flow: Flow, local_addresses: &BTreeSet<Ipv4Addr>) -> bool {
         let entry = |address: SocketAddrV4| self.entries.get(&(Protocol::Udp, address.port()));
-        let (source, destination) = (*flow.source.ip(), *flow.destination.ip());
+        let source = *flow.source.ip();
+        let destination = *flow.destination.ip();
         let is_from_guest = self.range.contains(source);
         let published =
             entry(flow.destination).filter(|entry| is_from_guest || !entry.is_reserved(destination));
@@ -172,7 +173,8 @@ mod tests {
 
     #[test]
     fn flow_is_stale_when_its_backend_changes() {
-        let (local, remote) = ([CLIENT, PUBLISHED, CLIENT, WEB], [CLIENT, PUBLISHED, TUNNELLED, WEB]);
+        let local = [CLIENT, PUBLISHED, CLIENT, WEB];
+        let remote = [CLIENT, PUBLISHED, TUNNELLED, WEB];
         let moves = |vm: &mut MapVm| vm.node = Some(NodeId(2));
         assert!(!is_stale(local, &[], |_| ()) && !is_stale(remote, &[], moves));
         assert!(is_stale(local, &[], moves) && is_stale(remote, &[], |_| ()));
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn flow_follows_the_hosts_listener() {
-        let (to_host, to_vm) = ([CLIENT, PUBLISHED, CLIENT, PUBLISHED], [CLIENT, PUBLISHED, CLIENT, WEB]);
+        let to_host = [CLIENT, PUBLISHED, CLIENT, PUBLISHED];
+        let to_vm = [CLIENT, PUBLISHED, CLIENT, WEB];
         for (reserved, is_taken) in [("127.0.0.1", false), ("192.0.2.1", true), ("0.0.0.0", true)] {
             assert_eq!(is_stale(to_host, &[reserved], |_| ()), !is_taken, "{reserved}");
             assert_eq!(is_stale(to_vm, &[reserved], |_| ()), is_taken, "{reserved}");

@@ -21,7 +21,8 @@ impl ClusterState {
                 target.closure == definition.closure && self.specs.get(&target.spec) == Some(&definition.spec)
             })
         };
-        let (mut added, mut found) = (BTreeSet::new(), Vec::new());
+        let mut added = BTreeSet::new();
+        let mut found = Vec::new();
         for definition in vms
             .iter()
             .filter(|definition| definition.spec.uses_cluster_network() && !is_unchanged(definition))

@@ -231,7 +231,8 @@ impl MapProxy {
 }
 
 pub(super) fn sites_of(state: &ClusterState) -> BTreeMap<Domain, MapSite> {
-    let (ingress, mut domains) = (&state.ingress, BTreeMap::<_, Vec<_>>::new());
+    let ingress = &state.ingress;
+    let mut domains = BTreeMap::<_, Vec<_>>::new();
     for site in ingress.sites() {
         domains.entry(site.domain).or_default().push(site);
     }

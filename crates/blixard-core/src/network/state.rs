@@ -68,7 +68,8 @@ impl ClusterState {
     /// The VM's address, if its running or target generation uses it. A VM that has left the cluster network keeps its
     /// address for a rollback.
     pub fn address_in_use(&self, id: &VmId) -> Option<Ipv4Addr> {
-        let (&address, vm) = (self.network.addresses.get(id)?, self.vms.get(id)?);
+        let &address = self.network.addresses.get(id)?;
+        let vm = self.vms.get(id)?;
         let mut specs = self.target_spec(vm).into_iter().chain(self.spec_that_runs(vm));
         specs.any(Definition::uses_cluster_network).then_some(address)
     }
@@ -156,7 +157,8 @@ impl NodeReport {
         all: impl Iterator<Item = IpAddr>,
         conflicts: &BTreeSet<PortConflict>,
     ) -> Self {
-        let (mut addresses, mut ipv6) = (BTreeSet::new(), BTreeSet::new());
+        let mut addresses = BTreeSet::new();
+        let mut ipv6 = BTreeSet::new();
         for address in all {
             match address {
                 IpAddr::V4(address) => addresses.insert(address),

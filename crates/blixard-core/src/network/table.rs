@@ -79,7 +79,8 @@ fn limits(map: &NetworkMap, node: NodeId) -> String {
         }
     }
     // The daemon reads the set every few seconds, because it is lost with each change of the table.
-    let (set, private) = (refusals::declaration(10), list(Egress::PRIVATE));
+    let set = refusals::declaration(10);
+    let private = list(Egress::PRIVATE);
     format!(
         "{set}\nchain private {{\nip daddr != {{ {private} }} return\n{}\nreject\n}}\nchain limits {{\n{rules}}}\n",
         refusals::RECORD
@@ -135,7 +136,8 @@ fn tenants(map: &NetworkMap, node: NodeId) -> String {
     for (id, vm) in map.vms.iter().filter(|(_, vm)| vm.node == Some(node)) {
         let Some(closed) = map.closed_ports(id, vm) else { continue };
         if !closed.is_empty() {
-            let (address, ports) = (vm.address, list(closed));
+            let address = vm.address;
+            let ports = list(closed);
             rules += &format!("ip daddr {address} tcp dport {{ {ports} }} drop\n");
             admitted += &format!(
                 "meta l4proto tcp ct reply ip saddr {address} ct reply proto-src {{ {ports} }} goto end\n"
@@ -238,8 +240,9 @@ fn round_robin(matched: &str, backends: &[Backend]) -> String {
 /// A guest's connection to a published port of any node is translated here, so no packet of a guest needs to reach a
 /// node. Destination NAT to an address outside the range comes from another table, such as Docker's.
 fn chains(range: AddressRange, from_stale_nodes: &str) -> String {
-    let (gateway, guest, tunnel) =
-        (range.gateway(), format!("\"{LINK_PREFIX}*\""), format!("\"{TUNNEL_LINK}\""));
+    let gateway = range.gateway();
+    let guest = format!("\"{LINK_PREFIX}*\"");
+    let tunnel = format!("\"{TUNNEL_LINK}\"");
     let [sender, receiver] = PROBE_LINKS;
     let probe = probes::signature();
     format!(
@@ -338,7 +341,8 @@ mod tests {
     use crate::model::PortConflict;
 
     fn rules(map: &NetworkMap, node: u64, conflicts: &[PortConflict]) -> String {
-        let (node, conflicts) = (NodeId(node), conflicts.iter().copied().collect());
+        let node = NodeId(node);
+        let conflicts = conflicts.iter().copied().collect();
         let ports = &PortTable::new(map, node, AddressRange::DEFAULT, &conflicts);
         table(map, node, &Underlay::new(), ports)
     }
@@ -352,7 +356,8 @@ mod tests {
 
     #[test]
     fn open_connection_needs_a_published_port_but_no_healthy_vm() {
-        let (mut map, element) = (example(), "elements = { 8080 . 10.213.0.2 }");
+        let mut map = example();
+        let element = "elements = { 8080 . 10.213.0.2 }";
         map.vms.values_mut().for_each(|vm| vm.healthy = false);
         assert!(rules(&map, 2, &[]).contains(element));
         map.vms.values_mut().for_each(|vm| vm.published.clear());
@@ -384,7 +389,8 @@ mod tests {
 
     #[test]
     fn udp_port_closes_with_its_last_replica() {
-        let (mut map, closed) = (example_with_replicas(), "udp dport 8080 ct state new reject");
+        let mut map = example_with_replicas();
+        let closed = "udp dport 8080 ct state new reject";
         map.vms.values_mut().flat_map(|vm| &mut vm.published).for_each(|port| port.protocol = Protocol::Udp);
         map.vms.values_mut().for_each(|vm| vm.healthy = vm.address.octets()[3] == 11);
         assert!(!rules(&map, 2, &[]).contains(closed));

@@ -9,7 +9,8 @@ fn topic(kind: TopicKind, subject: &str) -> Topic {
 }
 
 fn found(kind: TopicKind, subject: &str, episode: &str, hold_ms: u64) -> (Topic, Option<Problem>) {
-    let (summary, command) = (format!("{subject} fails"), "blixard status".to_owned());
+    let summary = format!("{subject} fails");
+    let command = "blixard status".to_owned();
     (topic(kind, subject), Some(Problem { episode: episode.to_owned(), summary, command, hold_ms }))
 }
 
@@ -25,7 +26,8 @@ struct Leader {
 impl Leader {
     /// Returns each attempted message as `SECOND +PROBLEM ~ENDED -RECOVERY`.
     fn run(&mut self, seconds: u64, findings: &[(Topic, Option<Problem>)]) -> Vec<String> {
-        let (findings, mut sent) = (findings.iter().cloned().collect(), Vec::new());
+        let findings = findings.iter().cloned().collect();
+        let mut sent = Vec::new();
         for _ in 0..seconds / 2 {
             let now = BootMillis(self.seconds * 1000);
             if let Some(batch) = self.outbox.observe(&findings, &self.reported, now) {
@@ -54,8 +56,9 @@ impl Leader {
 
 #[test]
 fn problems_are_batched_and_sent_once() {
-    let (mut leader, node, task) =
-        (Leader::default(), found(TopicKind::Node, "n2", "", 0), found(TopicKind::Task, "job", "", 0));
+    let mut leader = Leader::default();
+    let node = found(TopicKind::Node, "n2", "", 0);
+    let task = found(TopicKind::Task, "job", "", 0);
     assert_eq!(leader.run(4, std::slice::from_ref(&node)), [""; 0]);
     assert_eq!(leader.run(96, &[node, task.clone()]), ["10 +n2 +job"]);
     assert_eq!(leader.run(100, &[task]), ["110 -n2"]);
@@ -63,8 +66,9 @@ fn problems_are_batched_and_sent_once() {
 
 #[test]
 fn new_leader_sends_only_the_undelivered_changes() {
-    let (mut old, first, second) =
-        (Leader::default(), found(TopicKind::Node, "n2", "", 0), found(TopicKind::Node, "n3", "", 0));
+    let mut old = Leader::default();
+    let first = found(TopicKind::Node, "n2", "", 0);
+    let second = found(TopicKind::Node, "n3", "", 0);
     old.run(20, &[first.clone(), found(TopicKind::Task, "job", "", 0)]);
     let mut new = Leader { reported: old.reported, ..Leader::default() };
     assert_eq!(new.run(60, &[first, second]), ["10 +n3 -job"]);
@@ -72,8 +76,9 @@ fn new_leader_sends_only_the_undelivered_changes() {
 
 #[test]
 fn crash_loop_is_one_lasting_problem() {
-    let (mut leader, failed, starting) =
-        (Leader::default(), found(TopicKind::Vm, "web", "", 60_000), (topic(TopicKind::Vm, "web"), None));
+    let mut leader = Leader::default();
+    let failed = found(TopicKind::Vm, "web", "", 60_000);
+    let starting = (topic(TopicKind::Vm, "web"), None);
     assert!(
         leader.run(58, std::slice::from_ref(&failed)).is_empty() && leader.run(42, &[]).is_empty(),
         "it recovered in time"

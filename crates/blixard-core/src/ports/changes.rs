@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn subscribers_wake_in_subscription_order() {
-        let (notifier, woken) = (ChangeNotifier::default(), Arc::default());
+        let notifier = ChangeNotifier::default();
+        let woken = Arc::default();
         let mut listeners: Vec<_> = (0..20).map(|name| (name, notifier.listen())).collect();
         for (name, changes) in listeners.iter_mut().rev() {
             let waker = Waker::from(Arc::new(Named(*name, Arc::clone(&woken))));

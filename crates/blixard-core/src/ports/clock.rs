@@ -19,7 +19,8 @@ pub trait Clock: Send + Sync + 'static {
     fn boot_and_raw(&self) -> (BootMillis, RawMillis) {
         let mut boot = self.boot();
         for _ in 0..READINGS {
-            let (raw, after) = (self.raw(), self.boot());
+            let raw = self.raw();
+            let after = self.boot();
             if after.since(boot) <= 1 {
                 return (boot, raw);
             }

@@ -55,7 +55,8 @@ impl ClusterState {
 
     /// Takes the steps that are due. They are the cluster's own decisions, so their events name no user.
     fn advance(&mut self, context: ApplyContext) -> Outcome {
-        let (context, mut outcome) = (ApplyContext { by: None, ..context }, Outcome::Unchanged);
+        let context = ApplyContext { by: None, ..context };
+        let mut outcome = Outcome::Unchanged;
         let mut checked = 0;
         for _ in 0..ROUNDS_MAX {
             let actions = frozen::plan(self, context.at).actions;

@@ -92,7 +92,8 @@ impl ClusterState {
             let spec = vms.get(after).copied().or_else(|| self.target_spec(present?));
             let is_replica =
                 workloads.get(after).copied().unwrap_or_else(|| self.workload_of(after)) != after;
-            let (vm, after_id) = (vm.clone(), after.clone());
+            let vm = vm.clone();
+            let after_id = after.clone();
             found.push(Rejection::from(if is_replica {
                 RolloutRejection::ReplicaAsPrerequisite { vm, after: after_id }
             } else if present.is_none() && !deployed.contains(after) {

@@ -159,10 +159,8 @@ pub fn due_verification(
     let due = state.data.settings.iter().filter_map(|(id, settings)| {
         let schedule = settings.verify.as_ref()?;
         let protected = state.data.protected.get(id).filter(|protected| protected.backups.last.is_some())?;
-        let (backup, last) = (
-            protected.settings.backup.as_ref()?,
-            protected.backups.verification.as_ref().map_or(protected.backups.since, |last| last.at),
-        );
+        let backup = protected.settings.backup.as_ref()?;
+        let last = protected.backups.verification.as_ref().map_or(protected.backups.since, |last| last.at);
         is_due_again(schedule, last, now).then_some(())?;
         let (node, _) = state.created_images(id, |_| true).ok()?;
         let is_free = state.check_idle(id).is_ok()

@@ -81,7 +81,8 @@ mod tests {
     /// Advances a fake clock in steps of 7 s, and returns the due times that a leader in Berlin fires.
     fn fired(cron: &str, from: &str, to: &str) -> Vec<UnixMillis> {
         let times = DueTimes::parse(&schedule(cron, "Europe/Berlin")).unwrap();
-        let (mut next, mut fired) = (times.after(at(from)).unwrap(), Vec::new());
+        let mut next = times.after(at(from)).unwrap();
+        let mut fired = Vec::new();
         for now in (at(from).0..at(to).0).step_by(7000).map(UnixMillis) {
             if now >= next {
                 let due = times.latest(next, now);

@@ -50,7 +50,8 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
         Run::Unplaced { .. } => super::plan(state, now).waiting.remove(id),
         Run::Placed { .. } => None,
     };
-    let (mut planner, gate) = (Planner::of(state), Gate::of(state));
+    let mut planner = Planner::of(state);
+    let gate = Gate::of(state);
     planner.forget(id);
     let requirements = planner.requirements(state, vm.target_generation()?)?;
     let mut eligible = Vec::new();

@@ -40,7 +40,8 @@ pub fn choose_for(
     kind: fn(MoveRequest) -> OperationRequest,
 ) -> Result<MoveRequest, NoTarget> {
     let (from, _) = state.move_source(id).map_err(NoTarget::Rejected)?;
-    let (mut refusals, mut not_live) = (Vec::new(), None);
+    let mut refusals = Vec::new();
+    let mut not_live = None;
     let mut eligible: Vec<(bool, NodeId)> = Vec::new();
     for to in state.hosts().filter(|to| *to != from) {
         let planned = state.plan_operation(id, &kind(MoveRequest { to, live, is_drain: false }));

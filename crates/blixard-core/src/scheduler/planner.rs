@@ -126,7 +126,8 @@ impl Planner {
         reasons: Reasons,
     ) -> SchedulePlan {
         self.follow(state);
-        let (mut plan, gate) = (SchedulePlan::default(), Gate::of(state));
+        let mut plan = SchedulePlan::default();
+        let gate = Gate::of(state);
         // The VMs that are being preempted. They are looked up once, and only if a VM finds no host.
         let mut victims = None;
         let mut next = self.pending.first().cloned();
@@ -245,7 +246,8 @@ impl Planner {
     pub(super) fn leave(&mut self, id: &VmId) {
         let Some(known) = self.vms.get_mut(id) else { return };
         let Some(node) = known.host.take() else { return };
-        let (requirements, takes) = (Arc::clone(&known.requirements), known.takes);
+        let requirements = Arc::clone(&known.requirements);
+        let takes = known.takes;
         self.affinity_index.remove(id, node, &requirements.labels, known.group.as_ref());
         if let Some(host) = self.hosts.get_mut(&node) {
             host.used = host.used.without(takes);
@@ -301,7 +303,8 @@ impl Planner {
             let vms = victims.iter().map(|&(vm, _)| vm.clone()).collect();
             return Some(WaitingOn::FreeCapacity { vms });
         }
-        let (gate, requirements) = (Gate::of(state), &self.vms.get(id)?.requirements);
+        let gate = Gate::of(state);
+        let requirements = &self.vms.get(id)?.requirements;
         let pinning = Pinning::of(state, id, state.vms.get(id)?);
         if let Some(pin) = &pinning.pin {
             let reason = self.verdict(state, gate, pin.node, requirements, &pinning).err()?;

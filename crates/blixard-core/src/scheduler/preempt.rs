@@ -92,7 +92,8 @@ fn make_room(
         planner.take(id, node, new);
         return None;
     }
-    let (requirements, pinning) = (planner.requirements_of(id)?, Pinning::of(state, id, vm));
+    let requirements = planner.requirements_of(id)?;
+    let pinning = Pinning::of(state, id, vm);
     let takes = requirements.takes.and(pinning.new);
     let is_eligible = |id: NodeId| {
         state.nodes.get(&id).is_some_and(|node| {

@@ -24,7 +24,8 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Option<RolloutCommand> {
         let mut then = state.clone();
         then.vms.retain(|id, _| !outgoing.contains(&id));
         let host = host_of(&then, successor, now)?;
-        let (mut then, mut vms) = (state.clone(), Vec::new());
+        let mut then = state.clone();
+        let mut vms = Vec::new();
         for (id, _) in state.vms.on(host).into_iter().filter(|(id, _)| outgoing.contains(id)) {
             then.vms.remove(id);
             vms.push(id.clone());

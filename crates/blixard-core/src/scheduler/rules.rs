@@ -58,7 +58,9 @@ impl ClusterState {
             None => Ok(()),
         };
         host::meets_target(self, vm, host).and_then(|()| free()).map_err(|reason| {
-            let (vm, node, reason) = (id.clone(), host.name.clone(), Box::new(reason));
+            let vm = id.clone();
+            let node = host.name.clone();
+            let reason = Box::new(reason);
             Rejection::Unfit { vm, node, reason }
         })
     }

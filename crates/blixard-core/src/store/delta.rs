@@ -26,7 +26,8 @@ pub fn base_runners(vm: &VmId, roots: Vec<(RootName, StorePath)>) -> Vec<StorePa
     let mut found: Vec<_> =
         roots.into_iter().filter_map(|(name, path)| Some((generation_of(&name)?, path))).collect();
     found.sort_by_key(|((id, generation), _)| (id != vm, id.tenant() != vm.tenant(), Reverse(*generation)));
-    let (mut vms, mut runners) = (BTreeSet::new(), BTreeSet::new());
+    let mut vms = BTreeSet::new();
+    let mut runners = BTreeSet::new();
     found.retain(|((id, _), runner)| vms.insert(id.clone()) && runners.insert(runner.clone()));
     found.into_iter().take(RUNNERS_MAX).map(|(_, runner)| runner).collect()
 }
@@ -72,7 +73,8 @@ pub struct Batch {
 
 /// Divides the blocks from number `first` on into batches.
 pub fn batches(first: u32, sources: impl IntoIterator<Item = Option<u32>>) -> Vec<Batch> {
-    let (mut full, mut batch) = (Vec::new(), Batch::default());
+    let mut full = Vec::new();
+    let mut batch = Batch::default();
     for (source, number) in sources.into_iter().zip(first..) {
         if source.is_none() {
             if batch.missing.len() == BLOCKS_PER_REQUEST {

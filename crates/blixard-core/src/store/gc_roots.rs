@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn build_root_round_trips() {
-        let (vm, deployment) = ("tenant/web".parse::<VmId>().unwrap(), DeploymentId([7; 16]));
+        let vm = "tenant/web".parse::<VmId>().unwrap();
+        let deployment = DeploymentId([7; 16]);
         let root = build_root(deployment, &vm);
         assert_eq!(root.0, format!("builds/{deployment}/tenant/web"));
         assert_eq!(build_of(&root), Some((deployment, vm)));

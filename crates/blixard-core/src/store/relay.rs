@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn host_follows_the_last_other_host_with_the_same_file() {
-        let (mut chains, file) = (RelayChains::default(), |path| (Sha256Hash([0; 32]), path));
+        let mut chains = RelayChains::default();
+        let file = |path| (Sha256Hash([0; 32]), path);
         let joined = [(0, 1), (0, 2), (9, 3), (0, 4), (0, 4)]
             .map(|(path, node)| chains.join(file(path), NodeId(node)));
         assert_eq!(

@@ -104,7 +104,8 @@ pub struct TransferProgress {
 
 impl fmt::Display for TransferProgress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ((paths, of_paths), (bytes, of_bytes)) = (self.paths, self.bytes);
+        let (paths, of_paths) = self.paths;
+        let (bytes, of_bytes) = self.bytes;
         write!(out, "{paths} of {of_paths} paths, {} of {} MiB", mib(bytes), mib(of_bytes))
     }
 }

@@ -315,7 +315,8 @@ impl ClusterState {
         vm.rollback = Some(Rollback { from, reason: reason.to_owned() });
         // The failures of the new generation do not count against the old one.
         vm.reset_failures();
-        let (vm, reason) = (id.clone(), reason.to_owned());
+        let vm = id.clone();
+        let reason = reason.to_owned();
         self.note(context, EventKind::Rollback { vm, from, to, reason });
         context.changed()
     }

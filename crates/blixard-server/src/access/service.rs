@@ -98,7 +98,8 @@ impl AccessService for AccessApi {
             server.state.read(|state| state.require(Feature::PlainHttp)).map_err(|error| upgrade(&error))?;
         }
         let (is_current, response) = server.state.read(|state| {
-            let (changes, warnings) = (policy_changes(state, &policy), policy_warnings(state, &policy));
+            let changes = policy_changes(state, &policy);
+            let warnings = policy_warnings(state, &policy);
             (state.has_policy(&policy), ApplyPolicyResponse { changes, warnings })
         });
         caller.describe("cluster apply", &response.changes.join(", "));

@@ -42,7 +42,8 @@ fn open_existing(path: &Path) -> io::Result<Option<File>> {
 pub(super) fn for_each_line(dir: &Path, node: NodeId, mut visit: impl FnMut(&str)) -> io::Result<()> {
     let [old, current] = paths(dir, node);
     // In this order, a concurrent rotation repeats a file instead of hiding one. Callers skip repeated records.
-    let (current, old) = (open_existing(&current)?, open_existing(&old)?);
+    let current = open_existing(&current)?;
+    let old = open_existing(&old)?;
     for file in [old, current].into_iter().flatten() {
         for line in BufReader::new(file).split(b'\n') {
             if let Ok(line) = str::from_utf8(&line?) {
@@ -57,7 +58,8 @@ pub(super) fn for_each_line(dir: &Path, node: NodeId, mut visit: impl FnMut(&str
 pub(super) fn newest(dir: &Path, node: NodeId) -> io::Result<u64> {
     for path in paths(dir, node).iter().rev() {
         let Some(mut file) = open_existing(path)? else { continue };
-        let (start, mut tail) = (file.metadata()?.len().saturating_sub(TAIL_BYTES), Vec::new());
+        let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
+        let mut tail = Vec::new();
         file.seek(SeekFrom::Start(start))?;
         file.read_to_end(&mut tail)?;
         if let Some(newest) = String::from_utf8_lossy(&tail).lines().rev().find_map(sequence_number) {
@@ -77,7 +79,8 @@ impl Appender {
     pub(super) fn open(dir: &Path, node: NodeId) -> io::Result<Self> {
         let [_, path] = paths(dir, node);
         let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
-        let (size, mut last) = (file.metadata()?.len(), *b"\n");
+        let size = file.metadata()?.len();
+        let mut last = *b"\n";
         if size > 0 {
             file.read_exact_at(&mut last, size - 1)?;
         }

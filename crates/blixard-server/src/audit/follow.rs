@@ -27,7 +27,8 @@ const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps a copy of the audit records of every other server. Never returns.
 pub async fn follow_audit(server: Server) {
-    let (mut tasks, mut followed) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
+    let mut tasks = JoinSet::new();
+    let mut followed = BTreeMap::<NodeId, AbortHandle>::new();
     let mut changes = server.state.changes();
     while server.audit.shared().is_ok() {
         changes.mark_unchanged();

@@ -32,7 +32,8 @@ impl Query {
     pub(super) fn run(&self, dir: &Path) -> io::Result<Found> {
         let mut found = Found::default();
         for node in files::nodes(dir)? {
-            let (mut running, mut newest) = (BTreeMap::<String, Record>::new(), 0);
+            let mut running = BTreeMap::<String, Record>::new();
+            let mut newest = 0;
             files::for_each_line(dir, node, |line| {
                 let Some(mut record) = Record::parse(line).filter(|record| record.seq > newest) else {
                     return;

@@ -85,7 +85,8 @@ impl AuditPeerService for AuditApi {
 
     async fn follow(&self, request: Request<FollowAuditRequest>) -> Reply<Self::FollowStream> {
         let follower = self.follower(request.extensions())?;
-        let (log, after) = (self.server.audit.clone(), request.into_inner().after);
+        let log = self.server.audit.clone();
+        let after = request.into_inner().after;
         Ok(Response::new(answers(1, |to| async move { log.feed(follower, after, to).await })))
     }
 }

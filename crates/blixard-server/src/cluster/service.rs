@@ -176,7 +176,8 @@ impl ClusterService for ClusterApi {
     type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
-        let (server, (request, caller)) = (self.server.clone(), self.server.called(request)?);
+        let server = self.server.clone();
+        let (request, caller) = self.server.called(request)?;
         Ok(Response::new(answers(EVENTS_QUEUED, |outgoing| watch::run(server, caller, request, outgoing))))
     }
 }

@@ -264,7 +264,8 @@ impl OperationService for DataApi {
 
     async fn cancel(&self, request: Request<CancelOperationRequest>) -> Reply<v1::Operation> {
         let (request, caller) = self.server.called(request)?;
-        let (server, operation) = (&self.server, OperationId(request.id));
+        let server = &self.server;
+        let operation = OperationId(request.id);
         server.linearize().await?;
         // Cancelling a step of an update reverts the update, and cancelling a committed restore replaces data.
         let (vm, changes_vm) = server.state.read(|state| {

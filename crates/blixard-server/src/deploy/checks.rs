@@ -261,7 +261,8 @@ fn http_changes(old: &HttpRoute, new: &HttpRoute) -> Vec<String> {
 }
 
 fn protection_changes(state: &ClusterState, flake: &Flake) -> Vec<String> {
-    let (none, mut changes) = (Protection::default(), BTreeSet::new());
+    let none = Protection::default();
+    let mut changes = BTreeSet::new();
     for (id, workload) in workloads_of(&flake.vms, &flake.rollout.settings) {
         let old = state.data.protected.get(id).map_or(&none, |protected| &protected.settings);
         let new = flake.rollout.protection.get(workload).unwrap_or(&none);

@@ -51,7 +51,9 @@ pub(super) async fn define(
         let same = rooted && known.closure.root == vm.out && !built.contains(&vm.out);
         same.then_some(known)
     };
-    let (mut closures, mut roots_of, mut new) = (BTreeMap::new(), Roots::default(), Vec::new());
+    let mut closures = BTreeMap::new();
+    let mut roots_of = Roots::default();
+    let mut new = Vec::new();
     for vm in &admitted {
         let found = kept(vm);
         if let Some(found) = found {

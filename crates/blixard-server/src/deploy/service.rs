@@ -136,7 +136,8 @@ impl DeployService for DeployApi {
             let answers = answers.into_inner().map(move |answer| answer.map_err(&failed));
             return Ok(Response::new(Box::pin(answers)));
         }
-        let (server, builds) = (self.server.clone(), self.builds.clone());
+        let server = self.server.clone();
+        let builds = self.builds.clone();
         let stream = answers(upload::ANSWERS_QUEUED, |answers| async move {
             upload::run(&server, &builds, parts, &answers).await
         });

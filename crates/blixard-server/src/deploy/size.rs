@@ -158,8 +158,8 @@ mod tests {
 
     #[test]
     fn deployment_of_5000_distinct_vms_is_applied() {
-        let (order, vms) =
-            (DeployOrder { by: None, ..order() }, (0..5000).map(realistic).collect::<Vec<_>>());
+        let order = DeployOrder { by: None, ..order() };
+        let vms = (0..5000).map(realistic).collect::<Vec<_>>();
         check(&order, &flake(), &vms, Encoding::Current).unwrap();
         let mut entry = largest_entry(&order, &flake(), &vms);
         let estimate = proposer::encode(&entry, Encoding::Legacy).unwrap().len();
@@ -178,7 +178,8 @@ mod tests {
             bytes.len()
         );
 
-        let (state_store, position) = (StateStore::default(), |index| LogPosition { term: 1, index });
+        let state_store = StateStore::default();
+        let position = |index| LogPosition { term: 1, index };
         let init = Envelope { request: RequestId([1; 16]), at: entry.at, by: None, command: init_cluster() };
         state_store.apply(position(1), &encode_envelope(&init).unwrap()).unwrap();
         let outcome = decode_outcome(&state_store.apply(position(2), &bytes).unwrap()).unwrap();

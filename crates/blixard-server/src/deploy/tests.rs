@@ -91,7 +91,8 @@ impl Scene {
         log.append(init_cluster());
         log.append(register(node.0, Role::Builder));
         log.append(Command::SetNodeKey { node, key: signer.key() });
-        let (git, logs) = (Arc::new(FakeGit::default()), Arc::new(FakeLogs::default()));
+        let git = Arc::new(FakeGit::default());
+        let logs = Arc::new(FakeLogs::default());
         let builder =
             Builder { spool: nix.clone(), evaluator: nix.clone(), store: nix.clone(), signer, git, logs };
         let server =

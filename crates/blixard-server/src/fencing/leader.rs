@@ -230,7 +230,8 @@ impl LeaseManager {
         if pause_ms > 0 && !self.waiting.is_empty() {
             self.paused_until = Some(Instant::now() + Duration::from_millis(pause_ms));
         }
-        let (requests, log) = (std::mem::take(&mut self.waiting), self.server.log.clone());
+        let requests = std::mem::take(&mut self.waiting);
+        let log = self.server.log.clone();
         self.rounds.push(Box::pin(async move {
             let outcome = log.linearize().await.map(drop);
             Round { term, requests, outcome }
@@ -268,8 +269,8 @@ impl LeaseManager {
         self.server.state.read(|state| {
             for GrantRequest { heartbeat, received, reply } in requests {
                 let answer = leases.grant(state, &heartbeat, received, stamp).map(|lease_ms| {
-                    let (revision, restart_lease_ms) =
-                        (state.applied.revision(), state.restart_lease_ms(heartbeat.node));
+                    let revision = state.applied.revision();
+                    let restart_lease_ms = state.restart_lease_ms(heartbeat.node);
                     let pace = HostTimings { restart_lease_ms, ..HostTimings::of(&state.fencing.timings) };
                     let set = self.server.state.assignments(state, heartbeat.node);
                     Granting { term, incarnation, revision, lease_ms, pace, set }

@@ -110,11 +110,14 @@ async fn attend(
                     if renewals.is_empty() && server.state.read(|state| lacks_version(state, &newest)) {
                         renewals.push(renew_session(server.proposer(), newest.clone()));
                     }
-                    let (leases, n, holds) = (server.leases.clone(), heartbeat.n, heartbeat.holds);
+                    let leases = server.leases.clone();
+                    let n = heartbeat.n;
+                    let holds = heartbeat.holds;
                     heartbeats.push(async move { (leases.ask(heartbeat, received).await, n, holds) });
                 }
                 Some(Some(host_message::Message::Report(report))) => {
-                    let (proposer, hello) = (server.proposer(), hello.clone());
+                    let proposer = server.proposer();
+                    let hello = hello.clone();
                     let report = decode_host_report(report)?;
                     reports.push(async move { propose_report(&proposer, &hello, report).await });
                 }
@@ -316,7 +319,8 @@ async fn propose_report(
     report: HostReport,
 ) -> Result<ReportAnswer, Status> {
     let HostReport { sequence, vm, epoch, report } = report;
-    let (node, daemon) = (hello.node, hello.daemon);
+    let node = hello.node;
+    let daemon = hello.daemon;
     let command = Command::Report { node, daemon, sequence, vm, epoch, report };
     match proposer.submit_with_retry(command).await {
         Ok(_) => Ok(ReportAnswer { sequence, refusal: String::new() }),

@@ -47,9 +47,11 @@ fn cluster() -> (Bench, AccessToken) {
         bench.deployed_with(vm, Definition { tenant: tenant.parse().unwrap(), ..Definition::minimal(1, 64) });
     }
     apply(&bench, POLICY);
-    let (pin, addresses) = (KeyPin::of(Sha256Hash([1; 32])), vec!["n1:7443".parse().unwrap()]);
+    let pin = KeyPin::of(Sha256Hash([1; 32]));
+    let addresses = vec!["n1:7443".parse().unwrap()];
     let token = AccessToken { secret: TokenSecret([7; 32]), pin, addresses };
-    let (hash, user) = (token.hash(), "alice".parse().unwrap());
+    let hash = token.hash();
+    let user = "alice".parse().unwrap();
     let create = AccessCommand::CreateToken { hash, user, ttl_ms: 86_400_000, note: String::new() };
     bench.log.append(Command::Access(create));
     (bench, token)
@@ -180,7 +182,8 @@ async fn rate_limit_is_per_user_and_spares_root() {
 
 #[test]
 fn refusals_of_a_flood_are_counted_instead_of_audited() {
-    let (limits, account) = (Limits::default(), Account::Address(None));
+    let limits = Limits::default();
+    let account = Account::Address(None);
     limits.charge(account, RateLimit { per_second: NonZeroU32::MIN, burst: NonZeroU32::MIN }).unwrap();
     let audited = (0..10_000).filter_map(|_| limits.may_audit_refusal(account)).count();
     assert!((100..1000).contains(&audited), "{audited}");

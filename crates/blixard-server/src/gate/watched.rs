@@ -35,7 +35,8 @@ impl Validity {
 
     fn check(&self) -> Result<(), Status> {
         let (gate, credential, caller) = &*self.0;
-        let (then, now) = (caller.grants(), gate.identify(credential)?.grants);
+        let then = caller.grants();
+        let now = gate.identify(credential)?.grants;
         if now.admin || !then.admin && then.roles.iter().all(|(tenant, &role)| now.has(tenant, role)) {
             return Ok(());
         }

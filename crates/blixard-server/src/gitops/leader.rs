@@ -54,8 +54,10 @@ async fn follow_all(
     builds: BuildsInFlight,
     hosts: Arc<dyn ConsoleAccess>,
 ) -> Result<(), Status> {
-    let (mut changes, builders) = (server.state.changes(), LastBuilder::default());
-    let (mut followed, mut followers) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut changes = server.state.changes();
+    let builders = LastBuilder::default();
+    let mut followed = BTreeSet::new();
+    let mut followers = FuturesUnordered::new();
     loop {
         changes.mark_unchanged();
         let new: Vec<_> = server
@@ -80,7 +82,8 @@ async fn follow(
     builders: &LastBuilder,
     name: GitopsName,
 ) -> GitopsName {
-    let (mut changes, mut last) = (server.state.changes(), None);
+    let mut changes = server.state.changes();
+    let mut last = None;
     // Each repository backs off by itself, so that a failure cancels no other build.
     let mut backoff = BACKOFF;
     loop {
@@ -135,7 +138,8 @@ async fn poll(
         }
         Err(status) => {
             server.linearize().await?;
-            let (reason, hint) = (summary(status.message()), hint_of(&status).unwrap_or_default());
+            let reason = summary(status.message());
+            let hint = hint_of(&status).unwrap_or_default();
             let Some(tracker) = server.state.read(|state| state.gitops.get(name).cloned()) else {
                 return Ok(());
             };

@@ -45,7 +45,8 @@ pub(crate) fn duties(hosts: &Arc<dyn ConsoleAccess>, client: &Arc<dyn AcmeClient
         |source| matches!(source, CertificateSupply::Secret(_)),
     ];
     let duty = |queue| {
-        let (hosts, client) = (Arc::clone(hosts), Arc::clone(client));
+        let hosts = Arc::clone(hosts);
+        let client = Arc::clone(client);
         let work = move |server| {
             Issuer { server, hosts: Arc::clone(&hosts), client: Arc::clone(&client) }.work(queue)
         };
@@ -154,7 +155,8 @@ impl Issuer {
                     has_reached_authority: true,
                     limited_until: None,
                 })?;
-        let (server, chain) = (acme.server.clone(), certificate.chain().to_owned());
+        let server = acme.server.clone();
+        let chain = certificate.chain().to_owned();
         Ok(certificate.issued(Origin::Acme { server, chain, key: key.fingerprint(), nonce }))
     }
 

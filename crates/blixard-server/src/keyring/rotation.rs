@@ -130,7 +130,8 @@ pub(super) async fn follow_as_server(server: &Server) {
 
 /// Takes this node through a CA rotation. Returns once a server reports that none is in progress.
 pub async fn follow_rotation(keyring: &Keyring, servers: &dyn RotationServers) {
-    let (mut delay, mut previous) = (STEP_DELAY_MIN, None);
+    let mut delay = STEP_DELAY_MIN;
+    let mut previous = None;
     loop {
         let result = step(keyring, servers).await.map_err(|status| status::first_line(&status));
         if result == Ok(RotationPhase::Unspecified) {

@@ -67,7 +67,8 @@ impl Liveness {
     pub(crate) fn record_round(&mut self, state: &ClusterState, round: &Round) {
         self.0.retain(|id, _| state.nodes.contains_key(id));
         for (id, node) in &state.nodes {
-            let (contact, probe) = (self.0.entry(*id).or_default(), round.probes.get(id));
+            let contact = self.0.entry(*id).or_default();
+            let probe = round.probes.get(id);
             if let Some(&responded) = probe {
                 contact.probed = Some(round.started);
                 contact.seen = contact.seen.max(responded.then_some(round.started));

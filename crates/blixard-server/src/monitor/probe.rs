@@ -54,8 +54,9 @@ impl Prober {
 }
 
 async fn round(server: &Server, liveness: &mut Liveness) -> Observation {
-    let (started, deadline, silent) =
-        (server.clock.boot(), Instant::now() + server.peers.timeout(ROUND_TIMEOUT), liveness.silent());
+    let started = server.clock.boot();
+    let deadline = Instant::now() + server.peers.timeout(ROUND_TIMEOUT);
+    let silent = liveness.silent();
     let probe_in_time = |node: NodeId| {
         let limit = if silent.contains(&node) { SILENT_NODE_TIMEOUT } else { ROUND_TIMEOUT };
         let deadline = deadline.min(Instant::now() + server.peers.timeout(limit));
@@ -145,7 +146,8 @@ async fn heartbeats(server: &Server) -> Option<Vec<(NodeId, BootMillis)>> {
     let mut client = ClusterServiceClient::new(server.peers.channel(leader).await.ok()?);
     let listed = client.list_nodes(ListNodesRequest { stale: true }).await.ok()?.into_inner();
     // Ages are computed with the leader's clock, because this server's may differ by more than a few heartbeats.
-    let (leader_now_ms, now) = (listed.now_ms.unwrap_or(server.clock.wall().0), server.clock.boot());
+    let leader_now_ms = listed.now_ms.unwrap_or(server.clock.wall().0);
+    let now = server.clock.boot();
     let local = |seen_ms| BootMillis(now.0.saturating_sub(leader_now_ms.saturating_sub(seen_ms)));
     Some(listed.nodes.iter().filter_map(|node| Some((NodeId(node.id), local(node.last_seen_ms?)))).collect())
 }

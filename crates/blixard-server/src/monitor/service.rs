@@ -140,7 +140,8 @@ impl Search {
 }
 
 fn summary(view: &ClusterView<'_>, row: &VmRow<'_>) -> VmSummary {
-    let (state, VmRow { id, vm, status, host_down, .. }) = (view.state, *row);
+    let state = view.state;
+    let VmRow { id, vm, status, host_down, .. } = *row;
     let resources = state.target_spec(vm).map(|spec| &spec.resources);
     let node = vm.run.host().or(vm.last_host).and_then(|node| state.nodes.get(&node));
     VmSummary {

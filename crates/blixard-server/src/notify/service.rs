@@ -51,7 +51,8 @@ impl api::NotificationService for NotificationApi {
     }
 
     async fn test(&self, request: Request<TestReceiverRequest>) -> Reply<TestReceiverResponse> {
-        let (server, webhook) = (&self.server, self.webhook.as_ref());
+        let server = &self.server;
+        let webhook = self.webhook.as_ref();
         let (TestReceiverRequest { name }, caller) = server.called(request)?;
         let name: ReceiverName = parse(&name)?;
         caller.audit_object(format_args!("receiver {name}"));

@@ -13,7 +13,9 @@ use super::*;
 #[test]
 fn only_unneeded_builder_roots_are_leftovers() {
     let vm: VmId = "default/web".parse().unwrap();
-    let (kept, flying, over) = (DeploymentId([1; 16]), DeploymentId([2; 16]), DeploymentId([3; 16]));
+    let kept = DeploymentId([1; 16]);
+    let flying = DeploymentId([2; 16]);
+    let over = DeploymentId([3; 16]);
     let builds = BuildsInFlight::default();
     let build = builds.begin(flying);
     let upload = builds.begin_upload(UploadId([4; 16]));
@@ -67,7 +69,8 @@ impl Consensus for CutOffUntil {
 #[tokio::test(start_paused = true)]
 async fn roots_outlive_retry_window_after_unknown_outcome() {
     let builds = BuildsInFlight::default();
-    let (began, away) = (Instant::now(), Duration::from_mins(10));
+    let began = Instant::now();
+    let away = Duration::from_mins(10);
     builds.begin(DeploymentId([1; 16])).linger(Arc::new(CutOffUntil(began + away)));
     builds.0.ended.notified().await;
     assert!(began.elapsed() >= away + RETRY_WINDOW, "{:?}", began.elapsed());

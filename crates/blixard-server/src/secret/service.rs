@@ -119,12 +119,13 @@ impl SecretService for SecretApi {
     async fn set(&self, request: Request<SetSecretRequest>) -> Reply<SetSecretResponse> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
-        let (request_id, id) =
-            (server.request_id(&request.request_id)?, self.admit_value(&request, &caller).await?);
+        let request_id = server.request_id(&request.request_id)?;
+        let id = self.admit_value(&request, &caller).await?;
         let outcome = self.store(request_id, caller.principal(), &id, &request.value).await?;
         let SecretRollout { versions, restarting, deployment } =
             server.state.read(|state| rollout(state, &BTreeSet::from([id]), &outcome));
-        let (version, changed) = (versions.into_values().next().unwrap_or(0), outcome != Outcome::Unchanged);
+        let version = versions.into_values().next().unwrap_or(0);
+        let changed = outcome != Outcome::Unchanged;
         Ok(Response::new(SetSecretResponse { version, changed, restarting, deployment }))
     }
 
@@ -181,7 +182,8 @@ impl SecretService for SecretApi {
     async fn delete(&self, request: Request<DeleteSecretRequest>) -> Reply<DeleteSecretResponse> {
         let server = &self.server;
         let (request, caller) = server.called(request)?;
-        let (request_id, id) = (server.request_id(&request.request_id)?, secret_id(&request.secret)?);
+        let request_id = server.request_id(&request.request_id)?;
+        let id = secret_id(&request.secret)?;
         caller.audit_object(&id);
         caller.require(id.tenant(), TenantRole::Deployer)?;
         server.linearize().await?;

@@ -141,7 +141,8 @@ mod tests {
     fn only_affected_hosts_are_notified() {
         let assigned = Assigned::default();
         let mut state = cluster(&assigned);
-        let (mut here, mut elsewhere) = (assigned.listen(HOST), assigned.listen(NodeId(2)));
+        let mut here = assigned.listen(HOST);
+        let mut elsewhere = assigned.listen(NodeId(2));
         let mut woken = || {
             let woken = [&here, &elsewhere].map(|news| news.has_changed().unwrap());
             here.mark_unchanged();

@@ -75,7 +75,8 @@ impl Digests {
     pub(super) fn take(self: &Arc<Self>, state: ClusterState) {
         let this = Arc::clone(self);
         let work = move || {
-            let (revision, machine_version) = (state.applied.revision(), state.machine_version);
+            let revision = state.applied.revision();
+            let machine_version = state.machine_version;
             let taken = StateDigest { revision, machine_version, digest: of(&state) };
             let mut recent = this.recent.lock();
             recent.push_back(taken);

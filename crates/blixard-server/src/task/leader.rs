@@ -69,7 +69,8 @@ impl Timetable {
                 && entry.is_misdated == entry.until.is_future(present)
         });
         let corrected_before = std::mem::take(&mut self.corrected_deadlines);
-        let (mut commands, mut pause_ms) = (Vec::new(), None);
+        let mut commands = Vec::new();
+        let mut pause_ms = None;
         let mut wake_at = |at: UnixMillis| {
             let wait_ms = if at <= now { RETRY_DELAY_MS } else { at.since(now) };
             pause_ms = Some(wait_ms.min(pause_ms.unwrap_or(SLEEP_MAX_MS)));
@@ -91,7 +92,8 @@ impl Timetable {
             let Some((times, next)) = &entry.next else { continue };
             wake_at(*next);
             if *next <= now {
-                let (generation, due) = (vm.target, times.latest(*next, now));
+                let generation = vm.target;
+                let due = times.latest(*next, now);
                 commands.push((id.clone(), TaskCommand::Fire { vm: id.clone(), generation, due }));
             }
         }

@@ -54,7 +54,8 @@ impl VmApi {
     ) -> Result<ResponseStream<LogLine>, Status> {
         let (name, instance) =
             self.server.state.read(|state| (state.name_of(host), state.instance_name(&vm)));
-        let (node, request) = (name.clone(), LogsRequest { vm: instance.to_string(), ..request });
+        let node = name.clone();
+        let request = LogsRequest { vm: instance.to_string(), ..request };
         let failed = move |status: Status| no_console(&vm, &name, status);
         let mut console = self.hosts.of(host).await.map_err(&failed)?;
         let lines = console.lines(request).await.map_err(&failed)?.into_inner();
@@ -155,7 +156,8 @@ impl VmService for VmApi {
             let visible = wanted.filter(|(id, _)| caller.has_role_in(id.tenant()));
             let view =
                 |(id, vm)| redacted(state, &caller, id, vm_view(state, id, vm, waiting.get(id), Some(now)));
-            let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
+            let revision = state.applied.revision().0;
+            let incarnation = state.incarnation().0;
             ListVmsResponse { vms: visible.map(view).collect(), revision, incarnation }
         });
         Ok(Response::new(response))
@@ -184,7 +186,8 @@ impl VmService for VmApi {
         self.server.linearize_unless(stale).await?;
         let now = self.server.clock.wall();
         let explained = self.server.state.read(|state| {
-            let (vm, explanation) = (state.vms.get(&id)?, explain(state, &id, now)?);
+            let vm = state.vms.get(&id)?;
+            let explanation = explain(state, &id, now)?;
             Some(redacted_explanation(state, &caller, explanation_view(state, &id, vm, &explanation)))
         });
         explained.map(Response::new).ok_or_else(|| status::unknown_vm(&id))
@@ -303,7 +306,8 @@ mod tests {
         let api = with_dead_hosts(&bench);
         let asked = api.console_on(NodeId(HOST), "db".parse().unwrap(), LogsRequest::default());
         let Err(status) = asked.await else { panic!("got a console from an unreachable host") };
-        let (text, hint) = (status.message(), hint_of(&status).unwrap());
+        let text = status.message();
+        let hint = hint_of(&status).unwrap();
         let expected = "cannot read the console of default/db: host n3 is unreachable:";
         assert!(text.starts_with(expected), "{text}");
         assert!(hint.contains("blixard vm show default/db"), "{hint}");
@@ -338,7 +342,9 @@ mod tests {
         let api = with_dead_hosts(&bench);
         let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let follow = |host: u64| {
-            let (api, vm, request) = (api.clone(), vm.clone(), request.clone());
+            let api = api.clone();
+            let vm = vm.clone();
+            let request = request.clone();
             answers(8, move |outgoing| api.follow(vm, NodeId(host), lost_console(), request, outgoing))
         };
         let mut lines = follow(HOST);

@@ -40,7 +40,9 @@ fn hash(number: usize) -> Sha256Hash {
 }
 
 fn token(number: usize, user: &str, ttl_ms: u64, note: &str) -> Command {
-    let (hash, user, note) = (hash(number), user.parse().unwrap(), note.to_owned());
+    let hash = hash(number);
+    let user = user.parse().unwrap();
+    let note = note.to_owned();
     Command::Access(AccessCommand::CreateToken { hash, user, ttl_ms, note })
 }
 
@@ -97,7 +99,8 @@ fn flake_name_is_adopted_only_in_deployed_tenants() {
 
 #[test]
 fn prune_stays_in_deployed_tenants() {
-    let (cluster, source) = (teams(), SOURCE.parse::<SourceId>().unwrap());
+    let cluster = teams();
+    let source = SOURCE.parse::<SourceId>().unwrap();
     let listed = BTreeSet::from([vm("shop/web")]);
     for (user, reported) in [("ci", vec![]), ("admin", vec![vm("blog/web")])] {
         let by = Some(named(user));

@@ -80,7 +80,8 @@ impl ClusterState {
     /// The user that a Unix account on a node acts as. `NAME@NODE` takes precedence over `NAME`, which matches only on
     /// servers. Root on a server matches no user, so that no policy can take its rights away.
     pub fn user_of_login(&self, node: NodeId, login: &str) -> Option<UserName> {
-        let (policy, on_server) = (self.access.policy.as_ref()?, self.has_server_role(node));
+        let policy = self.access.policy.as_ref()?;
+        let on_server = self.has_server_role(node);
         if (on_server && login == "root") || login.contains('@') {
             return None;
         }

@@ -188,7 +188,8 @@ fn warnings_describe_consequences_of_policy() {
     let strict = r#"{ "tenants": { "shop": { "quota": { "memoryMib": 512 } } }, "users": { "a": { "logins": ["a@n9"] } } }"#;
     let mut warnings = policy_warnings(&cluster.state, &Policy::parse(strict).unwrap());
     cluster.ok(policy(r#"{ "users": { "ci": {} } }"#));
-    let (hash, note) = (Sha256Hash([1; 32]), String::new());
+    let hash = Sha256Hash([1; 32]);
+    let note = String::new();
     cluster.ok(Command::Access(AccessCommand::CreateToken { hash, user: user("ci"), ttl_ms: 1, note }));
     warnings.extend(policy_warnings(&cluster.state, &Policy::default()));
     insta::assert_snapshot!(warnings.join("\n"), @"

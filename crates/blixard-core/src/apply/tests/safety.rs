@@ -10,8 +10,8 @@ use proptest::prelude::*;
 
 use super::{deploy_of, no_answer};
 use crate::fixture::{
-    Cluster, daemon, definition, delete, desired, discard, facts, failed, place, report_of, restart,
-    running, session, spec, starting, vm,
+    Cluster, daemon, definition, delete, desired, discard, facts, failed, place, report_of, restart, running,
+    session, spec, starting, vm,
 };
 use crate::model::command::{AdmitNode, Command, MembershipCommand, Outcome, TakeOver, VmChange};
 use crate::model::rejection::Rejection;
@@ -87,7 +87,8 @@ fn memberships() -> impl Strategy<Value = Command> {
             |(token, roles, ttl_ms)| MembershipCommand::CreateToken { token, roles, ttl_ms, name: None }
         ),
         6 => (secret(), secret(), 3..5_u64, roles()).prop_map(move |(token, key, name, roles)| {
-            let (name, address) = (format!("n{name}").parse().unwrap(), Some(address()));
+            let name = format!("n{name}").parse().unwrap();
+            let address = Some(address());
             MembershipCommand::AdmitNode(AdmitNode { rejoins: None, token, key, name, roles, address })
         }),
         2 => node().prop_map(|node| {

@@ -46,7 +46,8 @@ impl ClusterState {
             return Ok(Outcome::Unchanged);
         }
         let fence = self.fence_of(id, roles.contains(&Role::Host));
-        let (name, roles) = (name.clone(), roles.clone());
+        let name = name.clone();
+        let roles = roles.clone();
         let node = match self.nodes.get(&id) {
             Some(node) => Node { name: name.clone(), roles, fence, ..node.clone() },
             None => Node::new(name.clone(), roles, fence),

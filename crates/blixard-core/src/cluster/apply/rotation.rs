@@ -51,7 +51,8 @@ impl ClusterState {
         let rotation =
             self.registry.rotation.as_ref().filter(|rotation| rotation.fingerprint() == fingerprint);
         let rotation = rotation.ok_or(Refused::RotationMismatch)?;
-        let (phase, known) = (rotation.phase, rotation.nodes.get(&node).copied());
+        let phase = rotation.phase;
+        let known = rotation.nodes.get(&node).copied();
         let complete = |known: RotationProgress, phase| RotationProgress {
             completed: known.completed.max(phase),
             ..known

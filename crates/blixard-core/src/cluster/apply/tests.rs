@@ -110,7 +110,8 @@ fn interrupted_join_resumes_with_new_certificate() {
 fn unknown_expired_or_insufficient_token_is_rejected() {
     let mut cluster = joinable();
     refused(&mut cluster, admit("x", "k", "n5", &[Role::Server]), &Refused::UnknownToken);
-    let (wanted, allowed) = ([Role::Server, Role::Builder].into(), [Role::Server].into());
+    let wanted = [Role::Server, Role::Builder].into();
+    let allowed = [Role::Server].into();
     let narrow = Refused::TokenRoles { wanted, allowed };
     refused(&mut cluster, admit("t", "k", "n5", &[Role::Server, Role::Builder]), &narrow);
     let Command::Membership(MembershipCommand::AdmitNode(mut mute)) = admit("t", "k", "n5", &[Role::Server])

@@ -51,7 +51,8 @@ fn remove(cluster: &mut Cluster, id: u64) {
 fn server_joins_as_learner_and_host_never_joins() {
     let cluster = cluster(&[1, 2]);
     let step = plan(&cluster.state, &group(1, vec![voter(1)]));
-    let (name, address) = ("n2".parse().unwrap(), "n2:7440".parse().unwrap());
+    let name = "n2".parse().unwrap();
+    let address = "n2:7440".parse().unwrap();
     assert_eq!(step, Some(MembershipStep::Add { node: NodeId(2), name, address }));
 }
 

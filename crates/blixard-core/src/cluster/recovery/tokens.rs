@@ -72,7 +72,9 @@ mod tests {
     fn recover(keeps_tokens: bool) -> (Recovery, Cluster) {
         let mut cluster = Cluster::with_hosts(&[(1, 4096)]);
         for (byte, ttl_ms) in [(0xaa, 5000), (0xbb, 1000)] {
-            let (hash, user, note) = (Sha256Hash([byte; 32]), UserName::ADMIN, "laptop".to_owned());
+            let hash = Sha256Hash([byte; 32]);
+            let user = UserName::ADMIN;
+            let note = "laptop".to_owned();
             cluster.ok(Command::Access(AccessCommand::CreateToken { hash, user, ttl_ms, note }));
         }
         let mut recovery = plan(&cluster.state, NodeId(1), UnixMillis(1000)).unwrap();

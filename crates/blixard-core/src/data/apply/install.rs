@@ -36,7 +36,8 @@ impl ClusterState {
         let OperationKind::Restore { generation: Some(generation), .. } = operation.kind else {
             return Ok(());
         };
-        let (id, context) = (&operation.vm, ApplyContext { by: operation.by.or(context.by), ..context });
+        let id = &operation.vm;
+        let context = ApplyContext { by: operation.by.or(context.by), ..context };
         self.undo_generation(id, Some(generation), context)?;
         // The step may wait for its turn, but no other generation may start on this data.
         if self.vms.get(id).is_some_and(|vm| vm.target != generation) {

@@ -285,7 +285,8 @@ impl ClusterState {
     /// Follows the VM of a relocation. Returns whether the record has changed.
     pub(super) fn settle_relocation(&mut self, id: &VmId, from: NodeId, context: ApplyContext) -> bool {
         let Some(operation) = self.data.operations.get_mut(id) else { return false };
-        let (phase, generation) = (operation.phase, operation.generation);
+        let phase = operation.phase;
+        let generation = operation.generation;
         let vm = self.vms.get(id).filter(|vm| vm.wanted());
         operation.node = vm.and_then(|vm| vm.run.host()).filter(|host| *host != from);
         let cancelled = |reason: &str| OperationResult::Cancelled(reason.to_owned());

@@ -14,7 +14,8 @@ use crate::model::{ClusterState, DataChange, EventKind, Feature, Restart, Vm};
 impl ClusterState {
     pub(super) fn begin_operation(&mut self, operation: Operation, context: ApplyContext) -> Outcome {
         let operation = Operation { by: context.by, started: context.at, ..operation };
-        let (id, vm) = (operation.id, operation.vm.clone());
+        let id = operation.id;
+        let vm = operation.vm.clone();
         self.data.last_operation = id;
         let change = DataChange::OperationBegun { operation: id, kind: operation.noun().to_owned() };
         self.data.operations.insert(vm.clone(), operation);
@@ -31,7 +32,8 @@ impl ClusterState {
 
     pub(super) fn end_operation(&mut self, id: &VmId, result: OperationResult, context: ApplyContext) {
         let Some(mut operation) = self.data.operations.remove(id) else { return };
-        let (kind, has_succeeded) = (operation.noun().to_owned(), result == OperationResult::Succeeded);
+        let kind = operation.noun().to_owned();
+        let has_succeeded = result == OperationResult::Succeeded;
         let change =
             DataChange::OperationEnded { operation: operation.id, kind, result: result.without_console() };
         self.note_data(id, change, context);

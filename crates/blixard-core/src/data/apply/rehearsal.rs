@@ -56,7 +56,8 @@ impl ClusterState {
             return Ok(self.begin_operation(operation, context));
         };
         self.check_definitions(std::slice::from_ref(&definition))?;
-        let (id, number) = (definition.vm, GenerationNumber(1));
+        let id = definition.vm;
+        let number = GenerationNumber(1);
         let invalid = || Rejection::SpecEncoding { vm: id.clone() };
         let spec = self.specs.digest_of(&definition.spec);
         let source = format!("rehearsal:{}", operation.vm).parse().map_err(|_| invalid())?;

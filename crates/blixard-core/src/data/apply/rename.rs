@@ -116,7 +116,8 @@ impl ClusterState {
         }
         let instance = self.take_epoch(to);
         let mut rename = Rename { from: from.clone(), volumes: BTreeMap::new() };
-        let (mut node, mut volumes) = (None, Images::new());
+        let mut node = None;
+        let mut volumes = Images::new();
         for (old, mut record) in self.take_volumes(to, &names) {
             let name = wanted.get(&old).map_or(&old, |(name, _)| name).clone();
             if let Some((_, volume)) = wanted.get(&old) {

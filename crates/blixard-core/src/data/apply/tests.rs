@@ -92,14 +92,16 @@ fn cluster() -> Cluster {
 impl Cluster {
     /// Places a VM, and reports that its target generation runs.
     fn boot(&mut self, name: &str, node: u64, health: HealthStatus) {
-        let (epoch, generation) = (self.vm(name).last_epoch.next().0, self.vm(name).target.0);
+        let epoch = self.vm(name).last_epoch.next().0;
+        let generation = self.vm(name).target.0;
         self.ok(place(name, node, epoch));
         self.ok(report(node, name, epoch, starting(generation)));
         self.ok(report(node, name, epoch, running(generation, health)));
     }
 
     fn halt(&mut self, name: &str) {
-        let (node, epoch) = (self.vm(name).run.host().unwrap().0, self.vm(name).current_epoch().0);
+        let node = self.vm(name).run.host().unwrap().0;
+        let epoch = self.vm(name).current_epoch().0;
         self.ok(report(node, name, epoch, VmReport::Stopped));
     }
 
@@ -270,7 +272,8 @@ fn quota_and_disk_limit_snapshots_but_allow_one_restore() {
 fn operation_continues_under_a_new_daemon_only() {
     let mut cluster = cluster();
     cluster.ok(snapshot("a"));
-    let (orders, events) = (cluster.orders(1), cluster.state.events.clone());
+    let orders = cluster.orders(1);
+    let events = cluster.state.events.clone();
     let progress = CopyProgress { done_bytes: 5, ..CopyProgress::default() };
     cluster.ok(cluster.phase_report(PhaseStatus::Running(progress)));
     assert_eq!((cluster.operation().progress.done_bytes, &cluster.state.events), (5, &events));

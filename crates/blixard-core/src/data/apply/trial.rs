@@ -166,7 +166,8 @@ impl ClusterState {
         let (node, volumes) = self.created_images(id, |_| true)?;
         self.check_host_version(node)?;
         let kind = OperationKind::Snapshot { name: self.free_snapshot_name(id, "before-update")? };
-        let (phase, generation) = (OperationPhase::Stopping, Some(trial.from).filter(|from| from.0 > 0));
+        let phase = OperationPhase::Stopping;
+        let generation = Some(trial.from).filter(|from| from.0 > 0);
         let operation = Operation {
             phase,
             node: Some(node),

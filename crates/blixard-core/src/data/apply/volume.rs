@@ -185,7 +185,8 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let found = self.check_volume_deletion(id, instance)?;
-        let (instance, host) = (found.instance, self.host_for(&id.vm, &id.name, found));
+        let instance = found.instance;
+        let host = self.host_for(&id.vm, &id.name, found);
         // A repeated request passes an RBD volume on, if its host has been lost.
         if (found.disposition, found.node) == (VolumeDisposition::Delete, host) {
             return Ok(Outcome::Unchanged);
@@ -304,7 +305,9 @@ impl ClusterState {
             self.end(id, epoch, Unplaced::Lost { node }, context);
         }
         for (volume, node) in &abandoned {
-            let (vm, volume, node) = (id.clone(), volume.clone(), *node);
+            let vm = id.clone();
+            let volume = volume.clone();
+            let node = *node;
             self.note(context, EventKind::VolumeForgotten { vm, volume, node });
         }
         let names: Vec<VolumeName> = abandoned.into_keys().collect();

@@ -69,8 +69,10 @@ impl ClusterState {
     }
 
     pub(super) fn plan_move(&self, id: &VmId, request: MoveRequest) -> Result<Operation, Rejection> {
-        let (MoveRequest { to, live, is_drain }, (from, volumes)) = (request, self.move_source(id)?);
-        let (source, target) = (self.data_host(id, from)?, self.nodes.get(&to));
+        let MoveRequest { to, live, is_drain } = request;
+        let (from, volumes) = self.move_source(id)?;
+        let source = self.data_host(id, from)?;
+        let target = self.nodes.get(&to);
         let target = target.ok_or(Rejection::UnknownNode { node: to })?;
         if to == from {
             return Err(Refused::AlreadyThere { vm: id.clone(), node: target.name.clone() }.into());
@@ -186,7 +188,8 @@ impl ClusterState {
                 && self.has(Feature::MoveMethods)
                 && [source, target].iter().all(|host| host.machine_version.has(Feature::MoveMethods))
                 && self.failed_moves(id, FailureCause::CpuDiffers).all(|failed| failed.to != to);
-            let (from, to) = (self.name_of(from), self.name_of(to));
+            let from = self.name_of(from);
+            let to = self.name_of(to);
             if source.cpu.is_empty() || target.cpu.is_empty() {
                 Some(format!("the CPU model of {from} or {to} is unknown"))
             } else if source.cpu != target.cpu && !is_portable {

@@ -110,7 +110,8 @@ impl ClusterState {
         let host = self.data_host(&operation.vm, node)?;
         let fits = host::admits(host)
             .and_then(|()| host::meets(host, &HostRequirement::of(&clone.system, &clone.spec)));
-        let (vm, name) = (operation.vm.clone(), host.name.clone());
+        let vm = operation.vm.clone();
+        let name = host.name.clone();
         fits.map_err(|reason| Refused::Host { vm, node: name, reason: Box::new(reason) })?;
         let needs = self
             .needs(&clone.vm, &clone.spec)

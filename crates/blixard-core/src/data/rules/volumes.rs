@@ -54,7 +54,8 @@ impl ClusterState {
                     *other != record_name && record.backing() == volume.backing
                 };
                 if let Some((other, _)) = records.iter().find(same_image) {
-                    let (image, owner) = (volume.image(), volume_id(vm, other));
+                    let image = volume.image();
+                    let owner = volume_id(vm, other);
                     refused.push(Refused::ImageTaken { image, owner }.into());
                 }
                 let Some((_, record)) = found else { continue };
@@ -80,7 +81,8 @@ impl ClusterState {
     /// The volumes that stay larger than the spec, because volumes are never truncated.
     pub fn oversized_volumes(&self, vm: &VmId, spec: &Definition) -> Vec<OversizedVolume> {
         let kept = |(name, wanted, record): (VolumeName, Storage<'_>, Option<&Volume>)| {
-            let (size_mib, wanted_mib) = (record?.size_mib, wanted.counted_mib());
+            let size_mib = record?.size_mib;
+            let wanted_mib = wanted.counted_mib();
             (wanted_mib < size_mib).then(|| OversizedVolume {
                 id: volume_id(vm, &name),
                 size_mib,

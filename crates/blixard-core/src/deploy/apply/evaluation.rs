@@ -32,7 +32,8 @@ impl ClusterState {
         let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
         let name = if self.has(Feature::FlakeName) { remember.name.clone() } else { None };
         bytes += name.as_ref().map_or(0, |name| name.as_str().len());
-        let (mut vms, mut on_failure) = (remember.vms.clone(), remember.on_failure);
+        let mut vms = remember.vms.clone();
+        let mut on_failure = remember.on_failure;
         if !self.has(Feature::Rollouts) {
             // Older servers do not decode these fields.
             on_failure = OnFailure::default();

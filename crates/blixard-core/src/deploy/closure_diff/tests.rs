@@ -22,7 +22,8 @@ fn guest(paths: &[(&str, &str, u64)], units: &[(&str, &str)]) -> Inventory {
 }
 
 fn compared(old: Inventory, new: Inventory) -> ClosureDiff {
-    let (before, after) = (closure("a"), closure("b"));
+    let before = closure("a");
+    let after = closure("b");
     compare(Some(&before), &after, &[(before.closure_digest, old), (after.closure_digest, new)].into())
 }
 
@@ -92,7 +93,8 @@ fn guest_listed_on_one_side_is_not_compared() {
 
 #[test]
 fn missing_closure_leaves_only_sizes() {
-    let (before, after) = (closure("a"), closure("b"));
+    let before = closure("a");
+    let after = closure("b");
     let diff = compare(Some(&before), &after, &[(after.closure_digest, runner(&[]))].into());
     assert_eq!((diff.size_before, diff.packages, diff.units), (Some(before.nar_size), None, None));
     assert!(diff.note.unwrap().ends_with("the old closure is not on the builder"));

@@ -194,7 +194,8 @@ fn prune_spares_vm_deployed_concurrently() {
     let left = names_left(&cluster, (&source, None), &[vm("web")].into());
     assert_eq!(left, [vm("new"), vm("old")]);
     let mut remove = |name: &str| {
-        let (source, base_revision) = (Some(source.clone()), Some(looked_at));
+        let source = Some(source.clone());
+        let base_revision = Some(looked_at);
         cluster.apply(Command::DeleteVm { vm: vm(name), files: Files::Keep, source, base_revision })
     };
     assert_matches!(remove("new"), Err(Rejection::DeployedMeanwhile { .. }));
@@ -222,7 +223,8 @@ fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
     let runner = RunnerFacts { declared_in: Some("server".to_owned()), ..RunnerFacts::default() };
     cluster.deploy("wiki", "a", blixard_model::Definition { runner, ..spec(100) });
     let left = |configuration: &str| {
-        let (source, listed) = (SOURCE.parse::<SourceId>().unwrap(), [vm("web")].into());
+        let source = SOURCE.parse::<SourceId>().unwrap();
+        let listed = [vm("web")].into();
         unlisted(&cluster.state, &source, None, &listed, Some(&[configuration.to_owned()]))
     };
     assert_eq!(left("server"), [(vm("wiki"), Absence::Configuration)]);
@@ -233,7 +235,8 @@ fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
 fn vm_is_kept_while_a_configuration_maps_to_its_name() {
     let mut cluster = with_web();
     cluster.deploy("x86-64", "a", spec(100));
-    let (source, listed) = (SOURCE.parse::<SourceId>().unwrap(), [vm("web")].into());
+    let source = SOURCE.parse::<SourceId>().unwrap();
+    let listed = [vm("web")].into();
     let left = unlisted(&cluster.state, &source, None, &listed, Some(&["x86_64".to_owned()]));
     assert_eq!(left, [(vm("x86-64"), Absence::Configuration)]);
 }

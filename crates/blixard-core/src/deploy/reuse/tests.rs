@@ -46,7 +46,9 @@ fn miss(results: &Results, source: &LockedSource, tree: &Tree) -> Option<Miss> {
 
 #[test]
 fn result_is_reused_until_something_that_it_read_changes() {
-    let (results, next, same) = (checked(&[], Ok(printed("1"))), source("bb"), tree("1", "edited"));
+    let results = checked(&[], Ok(printed("1")));
+    let next = source("bb");
+    let same = tree("1", "edited");
     assert_eq!(results.reusable(&next, || Some(&same)), Ok(&printed("1")));
     assert_eq!(miss(&results, &next, &tree("2", "")), Some(Miss::File("web.nix".to_owned())));
     assert_eq!(miss(&results, &next, &Tree { layout: hash("other"), ..same.clone() }), Some(Miss::Layout));

@@ -138,7 +138,8 @@ impl ClusterState {
         by: Option<Principal>,
     ) -> Option<(NodeId, NodeId)> {
         let (_, newest) = vm.generations.last_key_value()?;
-        let (theirs, ours) = (newest.by?.node()?, by?.node()?);
+        let theirs = newest.by?.node()?;
+        let ours = by?.node()?;
         let by_location = vm.named.is_none() || flake.named.is_none();
         let differ = by_location && vm.source == *flake.source && flake.source.is_local() && theirs != ours;
         (differ && self.nodes.contains_key(&theirs)).then_some((theirs, ours))

@@ -84,7 +84,8 @@ impl Index {
 
     /// Updates a VM's entries in the index, and adds its previous and current hosts to `touched`.
     fn reindex(&mut self, state: &ClusterState, id: &VmId, touched: &mut BTreeSet<NodeId>) {
-        let (before, now) = (self.vms.remove(id).unwrap_or_default(), Known::of(state, id));
+        let before = self.vms.remove(id).unwrap_or_default();
+        let now = Known::of(state, id);
         touched.extend(before.hosts.iter().chain(&now.hosts));
         exchange(&mut self.hosts, id, &before.hosts, &now.hosts);
         exchange(&mut self.closures, id, &before.closures, &now.closures);

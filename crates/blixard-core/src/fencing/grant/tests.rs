@@ -5,7 +5,8 @@ use std::assert_matches;
 use super::*;
 
 fn grant(n: u64, revision: u64, content: GrantContent) -> Grant {
-    let (incarnation, revision) = (Incarnation(1), Revision(revision));
+    let incarnation = Incarnation(1);
+    let revision = Revision(revision);
     Grant { n, term: 1, incarnation, revision, lease_ms: None, pace: HostTimings::default(), content }
 }
 

@@ -196,7 +196,8 @@ impl LeaseTimings {
         in_range("the lease", lease_ms, 1)?;
         in_range("the grace", grace_ms, LEAST_GRACE_MS)?;
         in_range("the tick", tick_ms, 1)?;
-        let (lasts_ms, least_ms) = (self.lasts_ms(), self.min_heartbeat_timeout_ms());
+        let lasts_ms = self.lasts_ms();
+        let least_ms = self.min_heartbeat_timeout_ms();
         if heartbeat_timeout_ms < least_ms {
             return Err(TimingsError::Unsafe {
                 heartbeat_timeout_ms,

@@ -147,7 +147,8 @@ impl GitopsPolicy {
     /// The ID of the flake. It includes the branch, so that two branches do not prune each other's VMs.
     pub fn location(&self) -> Option<SourceId> {
         let Remote { is_ssh, authority, path, .. } = self.remote()?;
-        let (scheme, path) = (if is_ssh { "ssh" } else { "https" }, path.trim_matches('/'));
+        let scheme = if is_ssh { "ssh" } else { "https" };
+        let path = path.trim_matches('/');
         let dir = if self.directory.is_empty() { String::new() } else { format!("dir={}&", self.directory) };
         format!("git+{scheme}://{authority}/{path}?{dir}ref={}", self.branch).parse().ok()
     }

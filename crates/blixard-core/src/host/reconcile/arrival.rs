@@ -16,7 +16,8 @@ pub fn awaits_activation(unit: &ObservedUnit, memory: &VmMemory) -> bool {
 }
 
 pub(super) fn step(epoch: Epoch, run: &RunIntent, unit: Option<&ObservedUnit>, memory: &VmMemory) -> Step {
-    let (generation, run) = (run.generation, || Box::new(run.clone()));
+    let generation = run.generation;
+    let run = || Box::new(run.clone());
     let failed = |reason: String| Step::end(Ended::failed(epoch, generation, reason));
     match unit {
         None if memory.has_started(epoch, generation) => failed("it has exited".to_owned()),

@@ -56,7 +56,8 @@ fn started(epoch: u64, generation: u64) -> VmMemory {
 
 /// Memory of how this epoch ended.
 fn ended(epoch: u64, generation: u64) -> VmMemory {
-    let (epoch, generation) = (Epoch(epoch), GenerationNumber(generation));
+    let epoch = Epoch(epoch);
+    let generation = GenerationNumber(generation);
     VmMemory { ended: Some(Ended::failed(epoch, generation, "boom".to_owned())), ..nothing() }
 }
 

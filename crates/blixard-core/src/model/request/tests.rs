@@ -121,7 +121,8 @@ proptest! {
     ) {
         let mut log = RequestLog::default();
         let mut first: BTreeMap<u64, u64> = BTreeMap::new();
-        let (mut now, mut term) = (0, 0_usize);
+        let mut now = 0;
+        let mut term = 0_usize;
         for (passes, elected, call, late) in steps {
             now += passes;
             term += usize::from(elected);

@@ -32,7 +32,8 @@ struct Tracked {
 impl Tracked {
     /// A cluster that was created at this version, with the server 9 and the hosts 1 and 2.
     fn created_at(machine_version: StateMachineVersion) -> Self {
-        let (tracker, copy) = (MapTracker::default(), NetworkMap::default());
+        let tracker = MapTracker::default();
+        let copy = NetworkMap::default();
         let mut this = Self { cluster: Cluster::default(), tracker, copy, last_change: None };
         this.ok(Command::InitCluster { cluster: ClusterId([1; 16]), machine_version });
         this.ok(register(9, &[Role::Server]));
@@ -390,7 +391,8 @@ fn lan_mac_is_local_unicast_and_differs_between_vms() {
 
 #[test]
 fn replica_leaves_map_before_it_stops() {
-    let (mut cluster, spec) = (Tracked::created_at(StateMachineVersion::V9), publishing(Protocol::Tcp, 8080));
+    let mut cluster = Tracked::created_at(StateMachineVersion::V9);
+    let spec = publishing(Protocol::Tcp, 8080);
     cluster.ok(deploy_replicas("web", 2, "a", &spec));
     cluster.start("web-0", 1, 1);
     cluster.start("web-1", 2, 1);

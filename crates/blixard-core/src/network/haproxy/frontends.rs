@@ -91,7 +91,8 @@ impl Frontends<'_> {
     }
 
     fn certificates(&mut self) -> String {
-        let (mut names, mut list) = (BTreeMap::<_, Vec<_>>::new(), String::new());
+        let mut names = BTreeMap::<_, Vec<_>>::new();
+        let mut list = String::new();
         for (domain, site) in &self.map.sites {
             if let Some(held) =
                 site.certificate.as_ref().and_then(|(name, _)| self.host.certificates.get_key_value(name))
@@ -110,7 +111,8 @@ impl Frontends<'_> {
     /// Takes the last address that is not trusted as the client, and replaces every header in which that could claim
     /// another address, scheme or host.
     fn client(&self, scheme: &str) -> String {
-        let (mut before, mut after) = (acl("trusted", "src", &self.map.proxy.trusted), String::new());
+        let mut before = acl("trusted", "src", &self.map.proxy.trusted);
+        let mut after = String::new();
         let mut hops = vec!["trusted"; if before.is_empty() { 0 } else { HOPS_MAX }];
         if self.host.settings.behind_proxy.is_some() {
             hops.insert(0, "TRUE");

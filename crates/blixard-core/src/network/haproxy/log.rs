@@ -39,8 +39,8 @@ impl LoggedRequest {
         let [status, duration, bytes, end, note, server, client, method, host, path] = *words else {
             return None;
         };
-        let (status, replica) =
-            (status.parse().unwrap_or(0), Some(server).filter(|name| !name.starts_with('<')));
+        let status = status.parse().unwrap_or(0);
+        let replica = Some(server).filter(|name| !name.starts_with('<'));
         // See "Stream state at disconnection" in HAProxy's manual.
         let cause = match end.as_bytes() {
             _ if note == "sign-in" => Some("the sign-in is not available"),
@@ -56,7 +56,8 @@ impl LoggedRequest {
             _ => Some("the proxy has failed"),
         };
         let [client, method, host, path] = [client, method, host, path].map(str::to_owned);
-        let (duration_ms, bytes) = (duration.parse().unwrap_or(0), bytes.parse().ok()?);
+        let duration_ms = duration.parse().unwrap_or(0);
+        let bytes = bytes.parse().ok()?;
         Some(Self {
             at,
             status,

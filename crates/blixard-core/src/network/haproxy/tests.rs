@@ -70,7 +70,8 @@ fn only_a_name_with_a_certificate_redirects() {
 
 #[test]
 fn health_needs_no_reload_and_a_renewal_does() {
-    let (before, mut changed) = (config(&map()), map());
+    let before = config(&map());
+    let mut changed = map();
     changed.vms.get_mut(&"shop/web-1".parse().unwrap()).unwrap().healthy = false;
     let after = config(&changed);
     assert_eq!(after.fingerprint, before.fingerprint);

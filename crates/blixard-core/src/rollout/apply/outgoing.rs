@@ -29,7 +29,8 @@ impl ClusterState {
         if !self.changes_outgoing(&deploy.rollout.data) {
             return Ok(None);
         }
-        let (flake, mut rollout) = (self.flake_of(deploy), deploy.rollout.clone());
+        let flake = self.flake_of(deploy);
+        let mut rollout = deploy.rollout.clone();
         // The evaluated commit may predate a VM that was deployed meanwhile.
         rollout.data.pruned.retain(|id| {
             self.check_seen(id, deploy.base_revision).is_ok() && self.check_deployer([id], context.by).is_ok()
@@ -80,7 +81,8 @@ impl ClusterState {
         flake: FlakeIdentity<'_>,
         context: ApplyContext,
     ) -> Vec<Rejection> {
-        let (data, mut refused) = (&rollout.data, Vec::new());
+        let data = &rollout.data;
+        let mut refused = Vec::new();
         self.rollouts.pruned.retain(|id, _| !defined.contains_key(id));
         for (old, handover) in self.rollouts.handovers.clone() {
             refused.extend(self.review_handover(&old, &handover, defined, data, context).err());

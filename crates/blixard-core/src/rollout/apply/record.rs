@@ -111,9 +111,11 @@ impl ClusterState {
         mut removed: Vec<VmId>,
         context: ApplyContext,
     ) {
-        let (needed, unfinished) = (order::prerequisites(self), self.unfinished_workloads());
+        let needed = order::prerequisites(self);
+        let unfinished = self.unfinished_workloads();
         let outgoing = self.newly_outgoing(&deploy.rollout.data);
-        let (mut steps, mut changes) = (BTreeMap::new(), !removed.is_empty() || !outgoing.is_empty());
+        let mut steps = BTreeMap::new();
+        let mut changes = !removed.is_empty() || !outgoing.is_empty();
         for (entry @ DeployedVm { vm: id, generation, change }, &before) in deployed.iter().zip(before) {
             let open = match self.open_step(id) {
                 Some(step) if unfinished.contains(self.workload_of(id)) => Some(step),
@@ -163,7 +165,8 @@ impl ClusterState {
             for note in notes.iter().filter(|note| note.is_warning) {
                 self.note_data(&note.vm, DataChange::Warning { text: note.text.clone() }, context);
             }
-            let (commit, on_failure) = (deploy.rollout.commit.clone(), deploy.rollout.on_failure);
+            let commit = deploy.rollout.commit.clone();
+            let on_failure = deploy.rollout.on_failure;
             let record = new_record(DeploymentKind::Deploy, self.flake_of(deploy), context);
             self.open_deployment(Deployment { commit, on_failure, steps, removed, notes, ..record }, context);
         } else if self.has(Feature::SettingsHistory) {

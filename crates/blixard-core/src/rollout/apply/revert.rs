@@ -43,7 +43,8 @@ impl ClusterState {
         self.unsettled.extend(workload.iter().cloned());
         let Some(step) = deployment.steps.get_mut(id) else { return };
         deployment.failure.get_or_insert_with(|| Failure::Vm { vm: id.clone(), cause: cause.clone() });
-        let (was_reverting, has_run) = (step.reverts, step.phase != StepPhase::Waiting);
+        let was_reverting = step.reverts;
+        let has_run = step.phase != StepPhase::Waiting;
         step.phase = if has_run || was_reverting { StepPhase::Failed } else { StepPhase::Skipped };
         step.cause = Some(cause);
         if was_reverting {

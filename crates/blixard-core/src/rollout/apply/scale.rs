@@ -25,7 +25,8 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         self.check_deployer([group], context.by)?;
-        let (model, wanted) = (self.scaling_model(group)?, replica_names(group, count)?);
+        let model = self.scaling_model(group)?;
+        let wanted = replica_names(group, count)?;
         let mut next = self.clone();
         let present = self.replicas_of(group).into_iter().filter(|(_, vm)| vm.deletion == Deletion::Keep);
         let removed: Vec<VmId> =
@@ -36,7 +37,8 @@ impl ClusterState {
         next.rollouts.settings.entry(group.clone()).or_default().replicas = Some(count.max(1));
         let added: Vec<&VmId> = wanted.iter().filter(|id| !self.vms.contains_key(id)).collect();
         next.add_replicas(group, &model, &added, context)?;
-        let (mut steps, mut vms) = (BTreeMap::new(), Vec::new());
+        let mut steps = BTreeMap::new();
+        let mut vms = Vec::new();
         for id in &wanted {
             let vm = next.known_vm(id)?;
             if vm.deletion == Deletion::Requested {
@@ -45,7 +47,8 @@ impl ClusterState {
             if vm.rollout.group.as_ref() != Some(group) {
                 return Err(RolloutRejection::ReplicaNameTaken { vm: id.clone() }.into());
             }
-            let (generation, was_held) = (vm.target, vm.rollout.held);
+            let generation = vm.target;
+            let was_held = vm.rollout.held;
             let change = if added.contains(&id) { VmChange::Added } else { VmChange::Unchanged };
             if was_held != (count == 0) || change == VmChange::Added {
                 next.hold_replica(id, count == 0, context);

@@ -82,7 +82,8 @@ impl ClusterState {
         let open = self.rollouts.surges.iter().filter(|(_, surge)| **surge != Surge::Ending);
         for (id, surge) in open.map(|(id, surge)| (id.clone(), *surge)).collect::<Vec<_>>() {
             let Some((name, second)) = self.successor(&id) else { continue };
-            let (name, goal) = (name.clone(), second.target);
+            let name = name.clone();
+            let goal = second.target;
             match self.judge_second_instance(&id, (&name, second), surge) {
                 Verdict::Boots => continue,
                 Verdict::TakesOver => self.take_over(&id, &name, context),

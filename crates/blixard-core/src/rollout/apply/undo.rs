@@ -274,7 +274,8 @@ impl ClusterState {
         released: &BTreeMap<VmId, Released>,
         context: ApplyContext,
     ) -> Result<Option<Outcome>, Rejection> {
-        let (mut definitions, mut copies) = (Vec::new(), Vec::new());
+        let mut definitions = Vec::new();
+        let mut copies = Vec::new();
         for (id, (owner, number)) in goals {
             let (Some(vm), wanted) = (self.vms.get(id), self.generation(owner, *number)?) else { continue };
             let is_same = |generation: &Generation| generation.has_same_definition(wanted);

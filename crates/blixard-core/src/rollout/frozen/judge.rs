@@ -138,7 +138,8 @@ impl Planner<'_> {
             }
         };
         let restarted = |stuck| Some(Verdict::Phase(StepPhase::Started { at: self.now, stuck }));
-        let (marked, cleared) = (restarted(true), restarted(false));
+        let marked = restarted(true);
+        let cleared = restarted(false);
         match cause {
             None if stuck => cleared,
             None => None,

@@ -187,7 +187,8 @@ impl World {
 
     /// The value of the secret `key` with which the VM would start now, if it uses that.
     fn secret(&self, name: &str) -> Option<&str> {
-        let (state, record) = (&self.cluster.state, self.cluster.vm(name));
+        let state = &self.cluster.state;
+        let record = self.cluster.vm(name);
         state.target_spec(record)?.secrets.first()?;
         let key = "key".parse().unwrap();
         let value = state.secrets.value_for(&key, state.owner_of(&vm(name)), record.target_generation()?);
@@ -195,7 +196,8 @@ impl World {
     }
 
     fn lead(&mut self) {
-        let (now, cluster) = (self.cluster.at, &mut self.cluster);
+        let now = self.cluster.at;
+        let cluster = &mut self.cluster;
         for command in cluster.placement_commands(now) {
             cluster.ok(command);
         }
@@ -219,9 +221,11 @@ impl World {
         }
         for (instance, assignment) in assignments_of(&self.cluster.state, NodeId(node)).assignments {
             let id = self.cluster.state.vm_of(&InstanceName::from_host(instance.clone()));
-            let (name, state) = (id.to_string().replace("default/", ""), &self.cluster.state);
+            let name = id.to_string().replace("default/", "");
+            let state = &self.cluster.state;
             let secret = self.secret(&name).map_or_default(|value| format!("+{value}"));
-            let (record, runner) = (&state.vms[&id], self.runner(&name) + &secret);
+            let record = &state.vms[&id];
+            let runner = self.runner(&name) + &secret;
             assert!(
                 self.ended.get(&(node, instance.clone())) < Some(&assignment.epoch),
                 "{instance} reuses an epoch"
@@ -419,7 +423,8 @@ fn ordered_flake(runner: &'static str) -> [Attribute; 2] {
 fn record_keeps_the_waves_of_its_plan() {
     for (runner, result) in [("b", DeploymentResult::Succeeded), ("flaky", DeploymentResult::Failed)] {
         let mut world = World::with(&ordered_flake("a"));
-        let ([web, _], [_, db]) = (ordered_flake(runner), ordered_flake("b"));
+        let [web, _] = ordered_flake(runner);
+        let [_, db] = ordered_flake("b");
         world.deploy(&[web, db]);
         let planned = waves::positions(&world.cluster.state, &world.cluster.state.rollouts.deployments[&2]);
         for _ in 0..120 {

@@ -199,7 +199,8 @@ impl<'a> Planner<'a> {
     /// predecessor's `minHealthyMs`, so that the withdrawal adds no time.
     fn roll(&mut self, workload: &Workload<'a, '_>) {
         let state = self.state;
-        let (now, soon) = (self.turns(workload, 0), self.turns(workload, WITHDRAW_MS));
+        let now = self.turns(workload, 0);
+        let soon = self.turns(workload, WITHDRAW_MS);
         let blocked = workload.waiting().find(|member| now.get(member.id) == Some(&Wait::Budget));
         if let Some((member, failed)) =
             blocked.and_then(|member| Some((member, self.failed_replica(workload.name)?)))
@@ -297,7 +298,8 @@ impl<'a> Planner<'a> {
 
     /// Also returns the group's budget, as it would be if this deployment had withdrawn no replica.
     fn progress(&mut self, workload: &Workload<'a, '_>, ahead_ms: u64) -> (WaveProgress, Budget) {
-        let (state, mut progress) = (self.state, WaveProgress::default());
+        let state = self.state;
+        let mut progress = WaveProgress::default();
         let mut budget = state.budget(workload.name);
         for &Member { id, vm, step } in workload.members.iter().filter(|member| member.vm.wanted()) {
             match step.phase {

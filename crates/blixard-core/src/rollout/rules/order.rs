@@ -42,7 +42,8 @@ pub(crate) fn earlier<'a>(
     name: &'a VmId,
     workloads: &Workloads<'_>,
 ) -> BTreeSet<&'a VmId> {
-    let (mut found, mut next) = (BTreeSet::new(), vec![name]);
+    let mut found = BTreeSet::new();
+    let mut next = vec![name];
     while let Some(workload) = next.pop() {
         for other in state.rollouts.settings.get(workload).into_iter().flat_map(|settings| &settings.after) {
             if found.insert(other) && !workloads.contains_key(other) {
@@ -80,11 +81,13 @@ pub(crate) fn initial_canaries(
 /// Sorts the workloads that have settings or are named in them, so that each follows its `after`.
 /// Returns a cycle, in which each workload is after the next one and the last is the first again.
 pub(crate) fn sorted<'a>(settings: &BTreeMap<&'a VmId, &'a Rollout>) -> Result<Vec<&'a VmId>, Vec<VmId>> {
-    let (mut sorted, mut finished) = (Vec::new(), BTreeSet::new());
+    let mut sorted = Vec::new();
+    let mut finished = BTreeSet::new();
     let after =
         |workload: &VmId| settings.get(workload).map_or_default(|rollout| rollout.after.as_slice()).iter();
     for &start in settings.keys() {
-        let (mut path, mut on_path) = (vec![(start, after(start))], BTreeSet::from([start]));
+        let mut path = vec![(start, after(start))];
+        let mut on_path = BTreeSet::from([start]);
         while let Some((workload, rest)) = path.last_mut() {
             let workload = *workload;
             let Some(next) = rest.find(|other| !finished.contains(other)) else {

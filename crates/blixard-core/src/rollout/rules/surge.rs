@@ -67,14 +67,16 @@ impl ClusterState {
         let (Some(vm), Some(second)) = (self.vms.get(id), self.spare_name(id)) else { return Ok(()) };
         self.check_tenant_limits(&BTreeMap::from([(&second, spec)]))
             .map_err(|cause| RolloutRejection::SurgeQuota { vm: id.clone(), cause: Box::new(cause) })?;
-        let (requirement, needs) = (HostRequirement::of(system, spec), Usage::of(spec));
+        let requirement = HostRequirement::of(system, spec);
+        let needs = Usage::of(spec);
         let has_room = self.nodes.iter().any(|(&node, host)| {
             let capacity = host.session.as_ref().map(|session| session.facts.capacity());
             (host::admits(host).is_ok() || host::takes_back(node, host, vm))
                 && host::meets(host, &requirement).is_ok()
                 && capacity.is_some_and(|capacity| capacity.fits(self.usage(node), needs).is_ok())
         });
-        let (memory_mib, vcpus) = (needs.memory_mib, needs.vcpus);
+        let memory_mib = needs.memory_mib;
+        let vcpus = needs.vcpus;
         has_room
             .then_some(())
             .ok_or(RolloutRejection::SurgeCapacity { vm: id.clone(), memory_mib, vcpus }.into())
@@ -86,7 +88,8 @@ impl ClusterState {
     }
 
     pub(crate) fn surge_refusals(&self, vms: &[VmDefinition]) -> Vec<Rejection> {
-        let (mut found, mut checked) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut checked = None;
         for VmDefinition { vm: id, system, closure, spec, .. } in vms {
             if let Some(owner) = first_name(id).filter(|owner| self.claims_second_name(owner, vms)) {
                 found.push(RolloutRejection::SurgeName { vm: id.clone(), owner }.into());

@@ -191,7 +191,8 @@ fn vm_restarting_for_new_volume_keeps_capacity() {
 #[test]
 fn pinned_vm_is_placed_before_movable_vm() {
     let mut cluster = cluster();
-    let (mut tied, mut free) = (with_volume(100, VolumeKind::Local), in_zone("a"));
+    let mut tied = with_volume(100, VolumeKind::Local);
+    let mut free = in_zone("a");
     for wants in [&mut tied, &mut free] {
         wants.resources = spec(600).resources;
     }

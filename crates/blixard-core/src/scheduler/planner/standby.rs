@@ -155,7 +155,8 @@ impl Planner {
         vm: &Vm,
         requirements: &VmRequirements,
     ) -> Option<NodeId> {
-        let (holders, pin) = (spare::lasting_holders(state, vm), spare::pinned_to(state, id, vm));
+        let holders = spare::lasting_holders(state, vm);
+        let pin = spare::pinned_to(state, id, vm);
         let is_new = |node: &NodeId| !holders.contains(node) && vm.run.host() != Some(*node);
         let hosts = self.hosts.keys().copied().filter(|node| pin.is_none_or(|pin| pin == *node));
         hosts.filter(|node| is_new(node) && spare::can_keep(state, *node)).max_by_key(|node| {

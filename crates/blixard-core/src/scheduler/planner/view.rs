@@ -107,7 +107,9 @@ impl Planner {
     fn know(&mut self, state: &ClusterState, id: &VmId, vm: &Vm) {
         let Some(generation) = vm.target_generation() else { return };
         let Some(requirements) = self.requirements(state, generation) else { return };
-        let (host, takes, devices) = (vm.run.host(), state.usage_of(id, vm), state.devices_of(vm));
+        let host = vm.run.host();
+        let takes = state.usage_of(id, vm);
+        let devices = state.devices_of(vm);
         let tied = state.target_spec(vm).is_some_and(|spec| state.volumes_on(id, spec).is_some());
         if host.is_none() && vm.wanted() {
             self.pending.insert((Reverse(requirements.priority), Reverse(tied), id.clone()));

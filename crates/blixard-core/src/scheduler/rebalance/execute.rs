@@ -41,8 +41,11 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
     if on_the_way >= at_a_time {
         return RebalanceStep::Wait;
     }
-    let (mut planner, mut budgets) = (Planner::of(state), Budgets::default());
-    let (mut moves, mut copies, mut coming) = (Vec::new(), Vec::new(), 0);
+    let mut planner = Planner::of(state);
+    let mut budgets = Budgets::default();
+    let mut moves = Vec::new();
+    let mut copies = Vec::new();
+    let mut coming = 0;
     for (id, epoch) in left {
         if moves.len() + coming >= at_a_time - on_the_way {
             break;

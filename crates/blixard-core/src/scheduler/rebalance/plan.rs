@@ -126,7 +126,8 @@ impl<'a> Rebalancer<'a> {
         // Tasks are not moved, because they would restart from the beginning.
         let is_task = |id: &VmId| state.vms.get(id).is_some_and(|vm| state.is_task(vm));
         let settled = settled.filter(|(id, (node, _))| open(*node) && !is_task(id)).collect();
-        let (gate, planner) = (Gate::of(state), Planner::of(state));
+        let gate = Gate::of(state);
+        let planner = Planner::of(state);
         Self { state, gate, planner, settled, moves: Vec::new() }
     }
 

@@ -93,7 +93,8 @@ pub(crate) fn meets_target(state: &ClusterState, vm: &Vm, node: &Node) -> Result
 pub(crate) fn meets(node: &Node, requirement: &HostRequirement) -> Result<(), RefusalReason> {
     let facts = &node.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
     if facts.system != requirement.system {
-        let (host, vm) = (facts.system.clone(), requirement.system.clone());
+        let host = facts.system.clone();
+        let vm = requirement.system.clone();
         return Err(RefusalReason::System { host, vm });
     }
     if requirement.needs_kvm && !facts.kvm {

@@ -75,7 +75,8 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return Ok(()) };
-        let (takes, then) = (self.usage_of(id, vm), self.usage_with(id, vm, Some(spec)));
+        let takes = self.usage_of(id, vm);
+        let then = self.usage_with(id, vm, Some(spec));
         let volumes_grow = self.volumes_on(id, spec) == Some(node) && self.volumes_grow(id, spec);
         let more_disk = volumes_grow || then.disk_mib > takes.disk_mib;
         if !more_disk && takes.at_least(then) == takes {

@@ -54,7 +54,8 @@ enum Happening {
 }
 
 fn happenings() -> impl Strategy<Value = Happening> {
-    let (vm, node) = (0..VMS, 1..=NODES);
+    let vm = 0..VMS;
+    let node = 1..=NODES;
     let deploy = (vm.clone(), 1..600_u64, 0..3_u8, 0..3_u8, 0..3_u8, any::<bool>(), -1..2_i32).prop_map(
         |(vm, memory_mib, label, near, far, pack, priority)| Happening::Deploy {
             vm,
@@ -161,7 +162,8 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
         Happening::Incarnation => begin_incarnation(cluster.state.incarnation().0 + 1, None),
         Happening::EndQuarantine => Command::Fence(FenceCommand::EndQuarantine { stamp: authority }),
         Happening::Token => {
-            let (revision, digest) = (Revision(1), Sha256Hash([0; 32]));
+            let revision = Revision(1);
+            let digest = Sha256Hash([0; 32]);
             Command::CheckDigest { revision, digest, machine_version: SUPPORTED_VERSIONS.newest }
         }
     };
@@ -207,7 +209,8 @@ proptest! {
         happenings in prop::collection::vec(happenings(), 1..60),
         looks in prop::collection::vec(any::<bool>(), 60),
     ) {
-        let (mut cluster, mut planner) = (cluster(), Planner::default());
+        let mut cluster = cluster();
+        let mut planner = Planner::default();
         for (happening, look) in happenings.iter().zip(looks) {
             happen(&mut cluster, happening, &mut planner);
             if look {
@@ -225,7 +228,8 @@ proptest! {
         happenings in prop::collection::vec(happenings(), 1..60),
         looks in prop::collection::vec(any::<bool>(), 60),
     ) {
-        let (mut cluster, mut planner) = (cluster(), Planner::default());
+        let mut cluster = cluster();
+        let mut planner = Planner::default();
         let mut index = Index::default();
         let granted = |cluster: &Cluster| -> Vec<_> {
             (1..=NODES).map(|node| assignments_of(&cluster.state, NodeId(node))).collect()
@@ -234,7 +238,8 @@ proptest! {
         for (happening, look) in happenings.iter().zip(looks) {
             happen(&mut cluster, happening, &mut planner);
             if look {
-                let (touched, now) = (index.follow(&cluster.state), granted(&cluster));
+                let touched = index.follow(&cluster.state);
+                let now = granted(&cluster);
                 for node in 1..=NODES {
                     let at = usize::try_from(node - 1).unwrap();
                     prop_assert_eq!(&index.assignments(&cluster.state, NodeId(node)), &now[at]);
@@ -298,7 +303,8 @@ proptest! {
 
 #[test]
 fn planner_rebuilds_after_events_expire() {
-    let (mut cluster, mut planner) = (cluster(), Planner::default());
+    let mut cluster = cluster();
+    let mut planner = Planner::default();
     cluster.deploy("web", "a", spec(100));
     planner.plan(&cluster.state, UnixMillis(0));
     for _ in 0..crate::model::EVENTS_KEPT {

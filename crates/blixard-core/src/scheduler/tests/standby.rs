@@ -58,7 +58,8 @@ fn standby_copies_are_spread_over_hosts() {
     assert_eq!(settle(&mut cluster), 120);
     let mut copies: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for vm in cluster.state.vms.values() {
-        let (host, copy) = (vm.run.host().unwrap().0, vm.standbys.next.as_ref().unwrap().node.0);
+        let host = vm.run.host().unwrap().0;
+        let copy = vm.standbys.next.as_ref().unwrap().node.0;
         assert_ne!(host, copy);
         copies.entry(copy).or_default().push(host);
     }
@@ -151,7 +152,8 @@ fn sole_copy_is_reported_when_no_host_can_take_it() {
 fn standby_planning_resumes_after_last_vm() {
     let cluster = cluster(3, 2);
     let mut planner = Planner::default();
-    let (mut after, mut seen) = (None, Vec::new());
+    let mut after = None;
+    let mut seen = Vec::new();
     loop {
         let plan = planner.standbys(&cluster.state, after.as_ref(), 4);
         seen.push(plan.changes.len());

@@ -28,7 +28,8 @@ const fn rotate_api(number: u8) -> Command {
 }
 
 fn set(ciphertext: &str, number: u8) -> Command {
-    let (id, ciphertext) = (id(), ciphertext.to_owned());
+    let id = id();
+    let ciphertext = ciphertext.to_owned();
     Command::Secret(match number {
         1 => SecretCommand::Set { id, ciphertext },
         _ => SecretCommand::SetWithKey { id, ciphertext, key: key(number) },
@@ -46,7 +47,8 @@ fn reencrypt(ciphertext: &str, number: u8) -> Command {
 /// The servers n2 and n3, the key 1, an API token, and a VM on n1 that uses a secret.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
-    let (hash, user) = (key(9), UserName::ADMIN);
+    let hash = key(9);
+    let user = UserName::ADMIN;
     for command in [
         register(2, &[Role::Server]),
         register(3, &[Role::Server]),
@@ -73,7 +75,8 @@ fn keys(cluster: &Cluster) -> [u8; 3] {
 
 #[track_caller]
 fn assert_refused(cluster: &mut Cluster, commands: &[Command], expected: SecretRejection) {
-    let (before, expected) = (cluster.state.secrets.clone(), Err(Rejection::from(expected)));
+    let before = cluster.state.secrets.clone();
+    let expected = Err(Rejection::from(expected));
     for command in commands {
         assert_eq!(cluster.apply(command.clone()), expected, "{command:?}");
     }
@@ -140,7 +143,9 @@ fn rotations_need_version_10() {
 
 #[test]
 fn removed_server_blocks_rotations_until_the_ca_is_replaced() {
-    let (mut cluster, node, rotations) = (cluster(), NodeId(3), [rotate(2), rotate_api(2)]);
+    let mut cluster = cluster();
+    let node = NodeId(3);
+    let rotations = [rotate(2), rotate_api(2)];
     cluster.ok(Command::Membership(MembershipCommand::RemoveNode { node }));
     assert_refused(&mut cluster, &rotations, SecretRejection::ServerLeaving { name: "n3".parse().unwrap() });
     cluster.ok(Command::Membership(MembershipCommand::ForgetNode { node }));

@@ -147,7 +147,8 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Outcome {
         let Some(vm) = self.vms.get(id) else { return Outcome::Unchanged };
-        let (is_task, is_target) = (self.is_task(vm), generation == vm.target);
+        let is_task = self.is_task(vm);
+        let is_target = generation == vm.target;
         let adopted_from = if self.can_adopt(vm, generation) { vm.run.generation() } else { None };
         // If new checks fail, the guest has not changed. It keeps its traffic, and returns to its earlier checks.
         if adopted_from.is_some() && self.is_up(vm) {

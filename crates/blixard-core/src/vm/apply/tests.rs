@@ -52,8 +52,8 @@ fn reports_advance_placement_phase() {
 #[test]
 fn outdated_report_is_rejected() {
     let mut cluster = web_on_host_1();
-    let (late, newer) =
-        (report(1, "web", 1, starting(1)), report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    let late = report(1, "web", 1, starting(1));
+    let newer = report(1, "web", 1, running(1, HealthStatus::Healthy));
     cluster.ok(newer.clone());
     let before = cluster.vm("web").clone();
     for overtaken in [late, newer] {
@@ -78,7 +78,9 @@ fn ended_epoch_rejects_late_reports() {
         cluster.ok(report(1, "web", 1, end.clone()));
         assert_eq!(cluster.vm("web").run.host(), None);
         let other = |node, epoch| {
-            let (vm, node, epoch) = (vm("web"), NodeId(node), Epoch(epoch));
+            let vm = vm("web");
+            let node = NodeId(node);
+            let epoch = Epoch(epoch);
             Err(Rejection::OtherEpoch { vm, node, epoch })
         };
         for late in [starting(1), running(1, HealthStatus::Healthy), end.clone()] {

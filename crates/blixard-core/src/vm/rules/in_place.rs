@@ -36,7 +36,8 @@ impl ClusterState {
         first: GenerationNumber,
         second: GenerationNumber,
     ) -> Option<[&Definition; 2]> {
-        let (first, second) = (vm.generations.get(&first)?, vm.generations.get(&second)?);
+        let first = vm.generations.get(&first)?;
+        let second = vm.generations.get(&second)?;
         let specs = [self.specs.get(&first.spec)?, self.specs.get(&second.spec)?];
         let is_alike = self.has(Feature::InPlaceUpdates)
             && (&first.closure, first.secrets_at) == (&second.closure, second.secrets_at)

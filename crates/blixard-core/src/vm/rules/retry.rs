@@ -42,7 +42,8 @@ pub(crate) fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<
         return None;
     };
     // A new generation resets the VM's failure count, so it is tried immediately.
-    let (failures, tried) = (vm.failures, vm.tries());
+    let failures = vm.failures;
+    let tried = vm.tries();
     if tried == 0 {
         return None;
     }

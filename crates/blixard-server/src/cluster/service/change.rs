@@ -66,7 +66,8 @@ impl ClusterApi {
             self.server.state.read(|state| (state.registry.authority, addresses(state, self.server.node)));
         let fingerprint = authority.ok_or_else(no_authority)?;
         let secret = self.server.token_secret()?;
-        let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
+        let token = secret.hash();
+        let ttl_ms = request.ttl_ms;
         let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms, name };
         self.server.ask_for(id, by, Command::Membership(create)).await?;
         // If the request ID was used before, the command was ignored and the new secret was not stored. Return a join
@@ -91,7 +92,8 @@ impl ClusterApi {
         request: RenameNodeRequest,
         by: Option<Principal>,
     ) -> Result<RenameNodeResponse, Status> {
-        let (id, name) = (self.server.request_id(&request.request_id)?, new_node_name(&request.name)?);
+        let id = self.server.request_id(&request.request_id)?;
+        let name = new_node_name(&request.name)?;
         self.server.linearize().await?;
         let (node, roles) = self.server.state.read(|state| {
             let node = find(state, &request.node)?;
@@ -323,7 +325,8 @@ mod tests {
 
     #[tokio::test]
     async fn removed_server_gets_confirmation_from_remaining_server() {
-        let (leaving, stays) = (Bench::elected(None), Bench::elected(None));
+        let leaving = Bench::elected(None);
+        let stays = Bench::elected(None);
         leaving.log.append(register(7, Role::Server));
         let service = ClusterServiceServer::new(ClusterApi { server: stays.server.clone() });
         let (channel, _serving) = serve(Routes::new(service)).await;

@@ -59,7 +59,8 @@ impl JoinService for JoinApi {
         }
         let recoveries = notices_after(self.server.keyring.files(), 0)?;
         let proposer = self.server.proposer().by(Some(Principal::TokenHolder));
-        let (name, roles) = (admit.name.clone(), admit.roles.clone());
+        let name = admit.name.clone();
+        let roles = admit.roles.clone();
         let command = Command::Membership(MembershipCommand::AdmitNode(admit));
         let outcome = proposer.submit(command).await?;
         let certificate = issue(&self.server, &outcome, &signing)?;

@@ -167,7 +167,8 @@ impl ClusterApi {
         let server = &self.server;
         match server.log.raft_status().leader {
             Some(leader) if leader == server.node => {
-                let (wall, boot) = (server.clock.wall(), server.clock.boot());
+                let wall = server.clock.wall();
+                let boot = server.clock.boot();
                 for node in nodes {
                     let received = server.leases.last_heartbeat(NodeId(node.id));
                     node.last_seen_ms = received.map(|at| wall.0.saturating_sub(boot.since(at)));

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn token_is_found_by_id_or_complete_text() {
-        let (secret, addresses) = (TokenSecret([9; 32]), vec!["n1:7440".parse().unwrap()]);
+        let secret = TokenSecret([9; 32]);
+        let addresses = vec!["n1:7440".parse().unwrap()];
         let hash = secret.hash();
         let text =
             JoinToken { secret, fingerprint: Sha256Hash([1; 32]), addresses, pins: Vec::new() }.to_string();

@@ -144,7 +144,8 @@ fn batch<'a>(
     cursor: Cursor,
     after: impl Iterator<Item = &'a model::Event>,
 ) -> Read {
-    let (end, mut after) = (Cursor::at_the_end(state), after.peekable());
+    let end = Cursor::at_the_end(state);
+    let mut after = after.peekable();
     let mut events = Vec::new();
     let mut last = cursor.revision;
     // Never split one revision's events across batches, because a watching client resumes after a whole revision.

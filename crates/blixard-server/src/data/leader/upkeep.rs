@@ -34,8 +34,10 @@ pub(crate) fn duty(hosts: Arc<dyn ConsoleAccess>) -> Duty {
 }
 
 async fn run(server: Server, hosts: Arc<dyn ConsoleAccess>) -> Result<(), Status> {
-    let (server, hosts) = (&server, &*hosts);
-    let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let server = &server;
+    let hosts = &*hosts;
+    let mut running = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
     loop {
         let now = server.clock.wall();
         let due: Vec<_> = server
@@ -84,8 +86,8 @@ impl UpkeepJob {
     }
 
     fn due(state: &ClusterState, used: &UsedRepository<'_>, now: UnixMillis) -> Option<Self> {
-        let (task, check) =
-            (used.due(now)?, Self::check(state, used.vm.tenant(), used.repository, used.host()?, now));
+        let task = used.due(now)?;
+        let check = Self::check(state, used.vm.tenant(), used.repository, used.host()?, now);
         if task == UpkeepTask::Check {
             return Some(check);
         }

@@ -46,7 +46,8 @@ impl DataApi {
         request: Request<ExportVolumeRequest>,
     ) -> Result<ResponseStream<ExportVolumeResponse>, Status> {
         let (request, caller) = self.server.called(request)?;
-        let (id, snapshot) = (volume_id(&request.volume)?, parse_optional(&request.snapshot)?);
+        let id = volume_id(&request.volume)?;
+        let snapshot = parse_optional(&request.snapshot)?;
         caller.describe("volume export", &request.snapshot);
         caller.audit_object(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;

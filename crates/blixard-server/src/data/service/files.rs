@@ -90,7 +90,8 @@ impl VolumeFileService for DataApi {
     async fn read(&self, request: Request<ReadFilesRequest>) -> Reply<Self::ReadStream> {
         let (request, caller) = self.server.called(request)?;
         let source = request.source.clone().unwrap_or_default();
-        let (vm, snapshot) = (vm_id(&source.vm)?, parse_optional::<SnapshotName>(&request.snapshot)?);
+        let vm = vm_id(&source.vm)?;
+        let snapshot = parse_optional::<SnapshotName>(&request.snapshot)?;
         if request.path.len() > PATH_MAX {
             return Err(Status::invalid_argument(format!("a path has at most {PATH_MAX} bytes")));
         }

@@ -80,7 +80,8 @@ impl Server {
         request: MoveVmRequest,
         kind: fn(MoveRequest) -> OperationRequest,
     ) -> Result<MoveVmResponse, Status> {
-        let (vm, live) = (vm_id(&request.vm)?, request.live);
+        let vm = vm_id(&request.vm)?;
+        let live = request.live;
         caller.audit_unless(request.dry_run);
         caller.describe("vm move", &request.node);
         caller.require_on(&vm, TenantRole::Operator)?;
@@ -125,7 +126,8 @@ impl Server {
         let node = self.state.read(|state| find_node(state, &request.node))?;
         caller.audit_object(self.state.read(|state| state.name_of(node)));
         if !request.dry_run {
-            let (max_parallel, within_ms) = (request.max_parallel, request.deadline_in_ms);
+            let max_parallel = request.max_parallel;
+            let within_ms = request.deadline_in_ms;
             let command =
                 Command::Fence(FenceCommand::Drain { node, max_parallel, within_ms, moves_volumes: true });
             self.ask_for(self.request_id(&request.request_id)?, caller.principal(), command).await?;
@@ -138,7 +140,8 @@ impl Server {
 fn remaining(state: &ClusterState, node: NodeId, now: UnixMillis) -> MoveVolumesResponse {
     let draining = state.nodes.get(&node).is_some_and(|host| host.moves_volumes);
     let plan = if draining { drain::plan(state, now) } else { DrainPlan::default() };
-    let (mut planner, on_the_way) = (Planner::of(state), drain::on_the_way(state, node));
+    let mut planner = Planner::of(state);
+    let on_the_way = drain::on_the_way(state, node);
     let residents = volumes::residents(state, node);
     let mut vms = Vec::new();
     for id in residents.iter().copied().chain(on_the_way.iter().filter(|id| !residents.contains(id))) {

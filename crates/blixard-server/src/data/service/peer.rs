@@ -47,8 +47,8 @@ impl OperationPeerService for DataApi {
 
     async fn repository(&self, request: Request<OperationRepositoryRequest>) -> Reply<OpenRepository> {
         self.server.linearize().await?;
-        let (node, id) =
-            (self.server.calling_member(request.extensions())?, OperationId(request.get_ref().operation));
+        let node = self.server.calling_member(request.extensions())?;
+        let id = OperationId(request.get_ref().operation);
         let (tenant, repository) = self.server.state.read(|state| {
             let operation =
                 state.data.operation(id).filter(|open| open.end.is_none() && open.node == Some(node));

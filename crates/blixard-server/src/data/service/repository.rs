@@ -112,7 +112,9 @@ impl Reader {
             all.iter().rfind(|backup| backup.id.starts_with(prefix))
         };
         found.ok_or_else(|| {
-            let (vm, name, node) = (&self.vm, &self.name, &self.node_name);
+            let vm = &self.vm;
+            let name = &self.name;
+            let node = &self.node_name;
             let text = format!(
                 "{node} finds no backup {prefix}{}of VM {vm} in the repository {name}",
                 if prefix.is_empty() { "" } else { " " }
@@ -201,7 +203,8 @@ impl Reader {
 impl DataApi {
     /// `receiver` is the VM that the volumes are for.
     pub(super) async fn reader(&self, source: &BackupSource, receiver: &VmId) -> Result<Reader, Status> {
-        let (server, vm) = (&self.server, vm_id(&source.vm)?);
+        let server = &self.server;
+        let vm = vm_id(&source.vm)?;
         server.linearize().await?;
         let (name, repository, nodes) = server.state.read(|state| {
             let name = repository_of(state, &vm, &source.repository)?;
@@ -213,8 +216,8 @@ impl DataApi {
         })?;
         let &node = nodes.first().ok_or_else(|| no_host(receiver))?;
         let repository = encode_repository(server.open_repository(vm.tenant(), repository).await?)?;
-        let (client, node_name) =
-            (self.hosts.data_of(node).await?, server.state.read(|state| state.name_of(node)));
+        let client = self.hosts.data_of(node).await?;
+        let node_name = server.state.read(|state| state.name_of(node));
         let (mut series, identity) = server.state.read(|state| (state.backup_series(&vm), state.identity));
         // Until a VM's old name is used again, it still finds the backups that were made under it.
         if let Some(span) = series.last_mut()

@@ -27,7 +27,8 @@ fn snapshot_name(text: &str) -> Result<SnapshotName, Status> {
 impl SnapshotService for DataApi {
     async fn create(&self, request: Request<CreateSnapshotRequest>) -> Reply<Operation> {
         let (request, caller) = self.server.called(request)?;
-        let (vm, name) = (vm_id(&request.vm)?, parse_optional(&request.name)?);
+        let vm = vm_id(&request.vm)?;
+        let name = parse_optional(&request.name)?;
         caller.describe("snapshot create", &request.name);
         caller.require_on(&vm, TenantRole::Operator)?;
         let snapshot = OperationRequest::Snapshot { name };
@@ -55,7 +56,9 @@ impl SnapshotService for DataApi {
 
     async fn delete(&self, request: Request<DeleteSnapshotRequest>) -> Reply<DeleteSnapshotResponse> {
         let (request, caller) = self.server.called(request)?;
-        let (server, vm, name) = (&self.server, vm_id(&request.vm)?, snapshot_name(&request.name)?);
+        let server = &self.server;
+        let vm = vm_id(&request.vm)?;
+        let name = snapshot_name(&request.name)?;
         caller.describe("snapshot delete", name.as_str());
         caller.require_on(&vm, TenantRole::Deployer)?;
         server.linearize().await?;
@@ -75,7 +78,8 @@ impl SnapshotService for DataApi {
 
     async fn restore(&self, request: Request<RestoreSnapshotRequest>) -> Reply<Restore> {
         let (request, caller) = self.server.called(request)?;
-        let (server, vm) = (&self.server, vm_id(&request.vm)?);
+        let server = &self.server;
+        let vm = vm_id(&request.vm)?;
         let source = request.source.unwrap_or(Source::Snapshot(String::new()));
         caller.audit_unless(request.dry_run);
         match &source {

@@ -113,7 +113,8 @@ impl VolumeService for DataApi {
                     volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
                 })
             });
-            let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
+            let revision = state.applied.revision().0;
+            let incarnation = state.incarnation().0;
             ListVolumesResponse { volumes: volumes.collect(), revision, incarnation }
         });
         Ok(Response::new(response))
@@ -121,7 +122,8 @@ impl VolumeService for DataApi {
 
     async fn delete(&self, request: Request<DeleteVolumeRequest>) -> Reply<DeleteVolumeResponse> {
         let (request, caller) = self.server.called(request)?;
-        let (id, instance) = (volume_id(&request.volume)?, request.life.map(Epoch));
+        let id = volume_id(&request.volume)?;
+        let instance = request.life.map(Epoch);
         caller.audit_unless(request.dry_run);
         caller.audit_object(&id);
         caller.require(id.vm.tenant(), TenantRole::Deployer)?;
@@ -149,7 +151,8 @@ impl VolumeService for DataApi {
 
     async fn choose(&self, request: Request<ChooseDataRequest>) -> Reply<ChooseDataResponse> {
         let (request, caller) = self.server.called(request)?;
-        let (server, vm) = (&self.server, vm_id(&request.vm)?);
+        let server = &self.server;
+        let vm = vm_id(&request.vm)?;
         caller.require_on(&vm, TenantRole::Deployer)?;
         let (choice, detail) = match &request.choice {
             Some(Choice::Empty(true)) => (DataChoice::Empty, "empty"),
@@ -188,8 +191,10 @@ impl VolumeService for DataApi {
 
     async fn copy(&self, request: Request<CopyVolumesRequest>) -> Reply<Restore> {
         let (request, caller) = self.server.called(request)?;
-        let (vm, from) = (vm_id(&request.vm)?, vm_id(&request.from_vm)?);
-        let (volume, snapshot) = (parse_optional(&request.volume)?, parse_optional(&request.snapshot)?);
+        let vm = vm_id(&request.vm)?;
+        let from = vm_id(&request.from_vm)?;
+        let volume = parse_optional(&request.volume)?;
+        let snapshot = parse_optional(&request.snapshot)?;
         caller.audit_unless(request.dry_run);
         caller.describe("volume copy", &format!("from {from}"));
         caller.require(from.tenant(), TenantRole::Deployer)?;

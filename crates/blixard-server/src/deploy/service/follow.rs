@@ -95,7 +95,8 @@ async fn until_final(
     let mut changes = server.state.changes();
     let mut sent: BTreeMap<VmId, DeployEvent> = BTreeMap::new();
     let mut since = Waiting::default();
-    let (mut rolled_back, mut final_since) = (BTreeSet::new(), None);
+    let mut rolled_back = BTreeSet::new();
+    let mut final_since = None;
     loop {
         changes.mark_unchanged();
         let now = server.clock.boot();

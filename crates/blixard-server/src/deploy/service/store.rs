@@ -226,7 +226,8 @@ impl ClusterStores {
 fn views(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> Vec<ForgottenGeneration> {
     let view = |(vm, number): &(VmId, GenerationNumber)| {
         let closure = &state.vms.get(vm)?.generations.get(number)?.closure;
-        let (root, nar_size) = (closure.root.to_string(), closure.nar_size);
+        let root = closure.root.to_string();
+        let nar_size = closure.nar_size;
         Some(ForgottenGeneration { vm: vm.to_string(), generation: number.0, root, nar_size })
     };
     old.iter().filter_map(view).collect()

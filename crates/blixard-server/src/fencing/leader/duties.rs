@@ -30,7 +30,8 @@ pub(super) struct Duties {
 
 impl Duties {
     pub(super) fn new(server: &Server) -> Self {
-        let (proposer, in_flight) = (server.proposer_here(), FuturesUnordered::new());
+        let proposer = server.proposer_here();
+        let in_flight = FuturesUnordered::new();
         Self { proposer, in_flight, known: Vec::new(), handovers: 0 }
     }
 

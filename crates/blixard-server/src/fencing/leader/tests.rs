@@ -292,7 +292,8 @@ async fn reported_lease_proposes_fence_armed() {
     let asked = bench.ask_with(Heartbeat { fenced_by: Some(held), ..heartbeat(OPEN) }).await;
     bench.log.end_round(Ok(())).await;
     assert!(asked.answer().await.unwrap().is_ok());
-    let (node, daemon) = (NodeId(OPEN), bench::daemon(OPEN));
+    let node = NodeId(OPEN);
+    let daemon = bench::daemon(OPEN);
     assert_eq!(bench.log.commands(), [Command::Fence(FenceCommand::FenceArmed { node, daemon, held })]);
 }
 

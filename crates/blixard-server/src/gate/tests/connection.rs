@@ -24,7 +24,8 @@ const REQUEST_BYTES: usize = 200;
 /// Forwards a client's frames like a slow network: a request's message arrives after its headers have been handled. Each
 /// of its bytes gets a frame of its own, so that a few calls stand for many.
 async fn delay_frames(client: DuplexStream, server: DuplexStream) -> std::io::Result<()> {
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (split(client), split(server));
+    let (mut from_client, mut to_client) = split(client);
+    let (mut from_server, mut to_server) = split(server);
     let requests = async {
         let mut preface = [0; 24];
         from_client.read_exact(&mut preface).await?;
@@ -69,7 +70,8 @@ async fn connect(services: Guarded) -> (Channel, JoinSet<()>) {
 async fn rate_limited_client_keeps_its_connection() {
     let (bench, token) = cluster();
     let (channel, _server) = connect(guarded(&bench, Listener::Api)).await;
-    let (mut client, mut refused) = (VmServiceClient::new(channel), 0);
+    let mut client = VmServiceClient::new(channel);
+    let mut refused = 0;
     while refused < FRAMES / REQUEST_BYTES {
         let request = GetVmRequest { vm: "x".repeat(REQUEST_BYTES), stale: true };
         let status = client.get(with_token(&token, request)).await.unwrap_err();
@@ -86,7 +88,8 @@ async fn typing_client_keeps_its_connection() {
     apply(&bench, &POLICY.replace("viewer", "deployer"));
     let (seen, mut received) = mpsc::channel(1);
     let handler = tower::service_fn(move |request: Request<_>| {
-        let (seen, mut request) = (seen.clone(), request.map(Body::new));
+        let seen = seen.clone();
+        let mut request = request.map(Body::new);
         async move {
             while let Some(Ok(_)) = request.body_mut().frame().await {
                 seen.send(()).await.unwrap();

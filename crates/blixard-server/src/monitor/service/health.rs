@@ -16,7 +16,8 @@ pub(super) fn health(
     request: ClusterHealthRequest,
 ) -> ClusterHealth {
     let state = view.state;
-    let (used, mut total) = (state.usage_by_host(), Allocations::default());
+    let used = state.usage_by_host();
+    let mut total = Allocations::default();
     for (id, node) in state.nodes.iter().filter(|(_, node)| !is_lost(view.state, node)) {
         total.add(node, used.get(id).copied().unwrap_or_default());
     }

@@ -38,7 +38,8 @@ pub(super) fn nodes(
     }
     let mut rows = Vec::new();
     for (&id, node) in &view.state.nodes {
-        let (mut vms, is_match) = (placed.remove(&Some(id)).unwrap_or_default(), node_matches(&search, node));
+        let mut vms = placed.remove(&Some(id)).unwrap_or_default();
+        let is_match = node_matches(&search, node);
         vms.retain(|row| is_match || vm_matches(view, &search, row));
         if is_match || !vms.is_empty() {
             rows.push(NodeRow { id, node, vms });
@@ -48,7 +49,8 @@ pub(super) fn nodes(
         let problem = row.vms.iter().filter_map(|vm| vm.problem).chain(view.disk_problem(row.id)).max();
         (Reverse((view.is_down(row.id), problem)), &row.node.name)
     });
-    let (total, loads) = (rows.len() as u64, host_loads(view.state));
+    let total = rows.len() as u64;
+    let loads = host_loads(view.state);
     let nodes = page(rows, request.offset, request.limit)
         .map(|row| node_overview(view, raft, caller, loads.get(&row.id).copied().unwrap_or_default(), row));
     Ok(OverviewResponse { nodes: nodes.collect(), total })

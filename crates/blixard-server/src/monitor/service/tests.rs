@@ -42,7 +42,9 @@ fn cluster() -> Bench {
 fn run(bench: &Bench, name: &str, host: u64, report: VmReport) {
     let mut spec = blixard_model::Definition::minimal(1, 32);
     spec.resources.overhead_mib = 0;
-    let (vm, node, epoch) = (bench.deployed_with(name, spec), NodeId(host), Epoch(1));
+    let vm = bench.deployed_with(name, spec);
+    let node = NodeId(host);
+    let epoch = Epoch(1);
     bench.log.append(Command::Place { vm: vm.clone(), node, epoch });
     for report in [VmReport::Starting { generation: FIRST }, report] {
         let sequence = bench.server.state.read(|state| state.applied.index);
@@ -78,7 +80,8 @@ struct Inputs {
 
 impl Inputs {
     fn of(bench: &Bench) -> Self {
-        let (state, raft) = (bench.server.state.read(Clone::clone), bench.server.log.raft_status());
+        let state = bench.server.state.read(Clone::clone);
+        let raft = bench.server.log.raft_status();
         Self {
             state,
             caller: Caller::unrestricted(),

@@ -77,7 +77,8 @@ pub(super) fn rows(view: &ClusterView<'_>, request: &UsageRequest) -> Result<Vec
     let tenant = parse_optional::<TenantName>(&request.tenant)?;
     let names: BTreeSet<_> = request.nodes.iter().collect();
     let named = names.into_iter().map(|name| find(state, name)).collect::<Result<BTreeSet<_>, _>>()?;
-    let (loads, mut rows) = (host_loads(state), BTreeMap::new());
+    let loads = host_loads(state);
+    let mut rows = BTreeMap::new();
     for (&id, node) in state.nodes.iter().filter(|(id, _)| named.is_empty() || named.contains(id)) {
         let facts = node.session.as_ref().map(|session| &session.facts);
         let mut usage = NodeUsage {

@@ -30,7 +30,8 @@ fn unknown_domain(domain: &Domain) -> Status {
 
 impl NetworkApi {
     pub(super) fn domains(&self, caller: &Caller) -> ListDomainsResponse {
-        let (server, now) = (&self.server, self.server.clock.wall());
+        let server = &self.server;
+        let now = self.server.clock.wall();
         server.state.read(|state| {
             let sites = state.ingress.sites().filter(|site| caller.has_role_in(site.workload.tenant()));
             let mut domains: Vec<_> = sites.map(|site| domain_view(state, site, now)).collect();
@@ -71,7 +72,8 @@ impl NetworkApi {
         caller: &Caller,
     ) -> Result<RenewCertificateResponse, Status> {
         let server = &self.server;
-        let (id, domain) = (server.request_id(&request.request_id)?, parse::<Domain>(&request.domain)?);
+        let id = server.request_id(&request.request_id)?;
+        let domain = parse::<Domain>(&request.domain)?;
         caller.audit_object(&domain);
         server.linearize().await?;
         let workload = self.workload_of(&domain, caller, TenantRole::Deployer)?;

@@ -30,7 +30,8 @@ async fn wait_for_publication() {
 
 #[tokio::test(start_paused = true)]
 async fn watchers_get_whole_map_then_only_change() {
-    let (bench, feed) = (Bench::elected(None), MapFeed::default());
+    let bench = Bench::elected(None);
+    let feed = MapFeed::default();
     let mut streams = [feed.watch(&bench.server), feed.watch(&bench.server)];
     let mut map = bench.server.state.read(NetworkMap::of);
     for stream in &mut streams {
@@ -91,7 +92,8 @@ async fn lagging_watcher_gets_whole_map_again() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_ends_with_leadership() {
-    let (bench, feed) = (Bench::elected(None), MapFeed::default());
+    let bench = Bench::elected(None);
+    let feed = MapFeed::default();
     let mut stream = feed.watch(&bench.server);
     next(&mut stream).await;
     bench.log.led_by(Some(7), 2).await;
@@ -104,8 +106,10 @@ async fn stream_ends_with_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn tracker_stops_with_last_stream() {
-    let (bench, feed) = (Bench::elected(None), MapFeed::default());
-    let (first, second) = (feed.watch(&bench.server), feed.watch(&bench.server));
+    let bench = Bench::elected(None);
+    let feed = MapFeed::default();
+    let first = feed.watch(&bench.server);
+    let second = feed.watch(&bench.server);
     drop(first);
     assert!(feed.is_running());
     drop(second);

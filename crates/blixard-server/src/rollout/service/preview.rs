@@ -91,9 +91,11 @@ async fn with_record<T: Send + 'static>(
     command: RolloutCommand,
     inspect: fn(&ClusterState, &Caller, Option<&Deployment>) -> Result<T, Status>,
 ) -> Result<T, Status> {
-    let (request, now) = (RequestId(server.entropy.id()), server.clock.wall());
+    let request = RequestId(server.entropy.id());
+    let now = server.clock.wall();
     // The checks of a rollback visit every VM, so they must not block `apply`.
-    let (state, caller) = (server.state.read(ClusterState::clone), caller.clone());
+    let state = server.state.read(ClusterState::clone);
+    let caller = caller.clone();
     let previewed = tokio::task::spawn_blocking(move || {
         match rollback::preview(state.clone(), command, caller.principal(), request, now) {
             Ok(record) => inspect(&state, &caller, record.as_ref()),
@@ -111,7 +113,8 @@ fn describe(
     let (record, undone) = record
         .and_then(|record| Some((record, Undone::by(record)?)))
         .ok_or_else(|| Status::internal("the preview of the rollback has no record"))?;
-    let (number, waiting) = (undone.named(), BTreeMap::new());
+    let number = undone.named();
+    let waiting = BTreeMap::new();
     let newest = state.newest_deployment_like(find(state, number)?);
     let named = view(state, caller, number, find(state, number)?, &waiting);
     let visible =

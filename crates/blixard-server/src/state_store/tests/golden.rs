@@ -75,7 +75,8 @@ fn deployment(vm: &str, runner: &str, change: impl FnOnce(&mut Definition)) -> D
         path_count: 3,
         nar_size: 9,
     };
-    let (drv, system) = (store_path(&format!("{runner}.drv")), "x86_64-linux".to_owned());
+    let drv = store_path(&format!("{runner}.drv"));
+    let system = "x86_64-linux".to_owned();
     Deploy {
         deployment: DeploymentId([7; 16]),
         source: "git+https://example.org/machines".parse().unwrap(),
@@ -93,7 +94,8 @@ fn place(vm: &str, node: u64, epoch: u64) -> Command {
 }
 
 fn report(node: u64, sequence: u64, vm: &str, epoch: u64, report: VmReport) -> Command {
-    let (daemon, vm) = (daemon(node), vm.parse().unwrap());
+    let daemon = daemon(node);
+    let vm = vm.parse().unwrap();
     Command::Report { node: NodeId(node), daemon, sequence, vm, epoch: Epoch(epoch), report }
 }
 
@@ -149,8 +151,10 @@ fn members() -> Vec<Command> {
     log.extend([1, 2].map(|node| {
         Command::Fence(FenceCommand::FenceArmed { node: NodeId(node), daemon: daemon(node), held })
     }));
-    let (token, key) = (Sha256Hash::of(b"token"), Sha256Hash::of(b"key"));
-    let (roles, address) = ([Role::Builder].into(), None);
+    let token = Sha256Hash::of(b"token");
+    let key = Sha256Hash::of(b"key");
+    let roles = [Role::Builder].into();
+    let address = None;
     let admit = AdmitNode { token, key, name: "n3".parse().unwrap(), roles, address, rejoins: None };
     let membership = [
         MembershipCommand::AdoptAuthority { fingerprint: Sha256Hash::of(b"ca") },
@@ -168,7 +172,8 @@ fn members() -> Vec<Command> {
 
 /// The lifecycles of a service, a VM with a volume, a VM that keeps running in a partition, and a task.
 fn instances() -> Vec<Command> {
-    let (generation, vm) = (GenerationNumber(1), |vm: &str| vm.parse().unwrap());
+    let generation = GenerationNumber(1);
+    let vm = |vm: &str| vm.parse().unwrap();
     let failed = |reason: &str| VmReport::Failed { generation, reason: reason.into() };
     let data = Volume::new("data", "data.img", 100);
     let keep = |spec: &mut Definition| spec.placement.on_partition = OnPartition::Keep;
@@ -240,7 +245,9 @@ fn unhealthy(generation: u64) -> VmReport {
 /// Drains, lost hosts, a timing change and a recovery.
 fn troubles() -> Vec<Command> {
     let authority = |incarnation| LeaderStamp { incarnation: Incarnation(incarnation), term: 1 };
-    let (incarnation, node, timings) = (Incarnation(2), NodeId(1), Profile::Relaxed.timings());
+    let incarnation = Incarnation(2);
+    let node = NodeId(1);
+    let timings = Profile::Relaxed.timings();
     let generation = GenerationNumber(1);
     let fence = [
         FenceCommand::SetLeaseTimings { timings },
@@ -252,7 +259,8 @@ fn troubles() -> Vec<Command> {
         FenceCommand::BeginIncarnation { incarnation, survivor: Some(NodeId(2)) },
         FenceCommand::EndQuarantine { stamp: authority(2) },
     ];
-    let (moves, other) = (vec![("web".parse().unwrap(), Epoch(4))], "other".parse().unwrap());
+    let moves = vec![("web".parse().unwrap(), Epoch(4))];
+    let other = "other".parse().unwrap();
     let mut log = vec![
         eligibility(1, Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(90)) }),
         Command::MoveVm { vm: "web".parse().unwrap(), epoch: Epoch(3) },
@@ -292,9 +300,11 @@ fn by(principal: Principal, log: Vec<Command>) -> Vec<(Option<Principal>, Comman
 }
 
 fn made_by(log: Vec<(Option<Principal>, Command)>) -> String {
-    let (state_store, mut lines) = (StateStore::default(), String::new());
+    let state_store = StateStore::default();
+    let mut lines = String::new();
     for (index, (by, command)) in (1_u8..).zip(log) {
-        let (request, at) = (RequestId([index; 16]), UnixMillis(index.into()));
+        let request = RequestId([index; 16]);
+        let at = UnixMillis(index.into());
         let entry = encode_envelope(&Envelope { request, at, by, command }).unwrap();
         let envelope = decode_envelope(&entry).unwrap();
         let current = blixard_convert::encode_envelope_as(&envelope, Encoding::Current).unwrap();

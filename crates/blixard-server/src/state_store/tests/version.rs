@@ -15,14 +15,16 @@ fn supporting(oldest: u32, newest: u32) -> StateStore {
 }
 
 fn encode(index: u8, command: Command) -> Vec<u8> {
-    let (request, at) = (RequestId([index; 16]), UnixMillis(index.into()));
+    let request = RequestId([index; 16]);
+    let at = UnixMillis(index.into());
     encode_envelope(&Envelope { request, at, by: None, command }).unwrap()
 }
 
 /// A cluster that starts at version `founded`. Its only server announces `newest` in entry 4.
 fn log(founded: u32, newest: u32) -> Vec<Vec<u8>> {
     let node = NodeId(1);
-    let (name, roles) = ("n1".parse().unwrap(), [Role::Server].into());
+    let name = "n1".parse().unwrap();
+    let roles = [Role::Server].into();
     let commands = [
         Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: StateMachineVersion(founded) },
         Command::RegisterNode { node, name, roles },

@@ -123,7 +123,8 @@ impl VmApi {
         text: String,
     ) -> Result<(), Status> {
         let node = self.server.state.read(|state| state.name_of(host));
-        let (at_ms, kind) = (self.server.clock.wall().0, LogLineKind::Notice.into());
+        let at_ms = self.server.clock.wall().0;
+        let kind = LogLineKind::Notice.into();
         send(outgoing, LogLine { at_ms, text, node, kind, ..LogLine::default() }).await
     }
 }

@@ -197,7 +197,9 @@ impl VmApi {
         let current = self.console_on(host, vm.clone(), existing).await?;
         let limit = request.tail.map(|lines| usize::try_from(lines).unwrap_or(usize::MAX));
         let merge = Merge { earlier, current, tail: limit.map(|limit| Tail { limit, ..Tail::default() }) };
-        let (api, vm, request) = (self.clone(), vm.clone(), request.clone());
+        let api = self.clone();
+        let vm = vm.clone();
+        let request = request.clone();
         let lines = answers(LINES_QUEUED, move |outgoing| async move {
             let resume = merge.run(&outgoing).await?;
             let mut lines = api.resume(host, vm, request, resume).await?;
@@ -221,7 +223,8 @@ impl VmApi {
             timeout(self.server.peers.timeout(EARLIER_HOST_TIMEOUT), self.open(host, vm, request))
         });
         let opened = join_all(opening).await;
-        let (mut sources, mut warnings) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut warnings = Vec::new();
         for ((host, candidate), opened) in hosts.into_iter().zip(opened) {
             if let Ok(Ok(source)) = opened {
                 sources.extend(source);

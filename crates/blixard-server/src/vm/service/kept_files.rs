@@ -64,7 +64,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unresponsive_hosts_share_one_timeout() {
         let bench = Bench::elected(None);
-        let (api, started) = (TestHosts::default().api(&bench), tokio::time::Instant::now());
+        let api = TestHosts::default().api(&bench);
+        let started = tokio::time::Instant::now();
         let dirs = api.state_dirs(&"web".parse().unwrap(), [NodeId(OPEN), NodeId(HOST)].into()).await;
         assert_eq!((dirs.len(), started.elapsed()), (0, STATE_DIR_TIMEOUT));
     }

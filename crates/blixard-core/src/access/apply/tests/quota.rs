@@ -64,7 +64,8 @@ fn each_quota_refuses_with_both_values() {
 
 #[test]
 fn overhead_counts_only_above_its_default() {
-    let (mut cluster, mut spec) = (limited("{}"), Definition::minimal(1, 512));
+    let mut cluster = limited("{}");
+    let mut spec = Definition::minimal(1, 512);
     cluster.deploy("shop/web", "a", spec.clone());
     assert_eq!(used(&cluster).memory_mib, 512);
     spec.resources.overhead_mib += 100;
@@ -109,7 +110,8 @@ fn rollback_never_exceeds_quota() {
 
 #[test]
 fn host_resource_needs_entry_in_allow() {
-    let (mac, link) = ("02:00:00:00:00:01", json!({ "link": "eno1", "mode": "bridge" }));
+    let mac = "02:00:00:00:00:01";
+    let link = json!({ "link": "eno1", "mode": "bridge" });
     let cases = [
         ("ports", json!({ "http": { "port": 80, "publish": 8080 } }), r#""ports": [8080]"#),
         (

@@ -26,10 +26,12 @@ fn cluster() -> Cluster {
 /// Creates a token, and joins with it. Returns the refusal.
 fn join(cluster: &mut Cluster, token_name: Option<&str>, name: &str, rejoins: Option<u64>) -> Option<String> {
     let token = Sha256Hash::of(&cluster.state.applied.index.to_be_bytes());
-    let (roles, allowed) = ([Role::Host], token_name.map(|name| name.parse().unwrap()));
+    let roles = [Role::Host];
+    let allowed = token_name.map(|name| name.parse().unwrap());
     let create = MembershipCommand::CreateToken { token, roles: roles.into(), ttl_ms: 60_000, name: allowed };
     cluster.ok(Command::Membership(create));
-    let (name, rejoins) = (name.parse().unwrap(), rejoins.map(NodeId));
+    let name = name.parse().unwrap();
+    let rejoins = rejoins.map(NodeId);
     let admit = AdmitNode { token, key: token, name, roles: roles.into(), address: None, rejoins };
     let result = cluster.apply(Command::Membership(MembershipCommand::AdmitNode(admit)));
     result.err().map(|error| error.to_string())

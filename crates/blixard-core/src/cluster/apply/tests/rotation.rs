@@ -13,7 +13,8 @@ fn begin(root: &str, restart: bool) -> Command {
 }
 
 fn report(node: u64, report: RotationReport) -> Command {
-    let (node, fingerprint) = (NodeId(node), hash("new"));
+    let node = NodeId(node);
+    let fingerprint = hash("new");
     Command::Membership(MembershipCommand::ReportRotation { node, fingerprint, report })
 }
 

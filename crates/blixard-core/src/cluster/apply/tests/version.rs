@@ -96,7 +96,8 @@ fn unsupported_versions_are_refused() {
     for fine in [StateMachineVersion::UNNUMBERED, StateMachineVersion(3), StateMachineVersion(5)] {
         assert_eq!(known.check(fine), Ok(()));
     }
-    let (newest, oldest) = (known.newest, known.oldest);
+    let newest = known.newest;
+    let oldest = known.oldest;
     assert_eq!(
         known.check(StateMachineVersion(6)),
         Err(UnsupportedVersion::Newer { active: StateMachineVersion(6), newest })

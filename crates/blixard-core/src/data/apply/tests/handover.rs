@@ -44,7 +44,8 @@ impl Cluster {
             ..definition(&validated.vm.to_string(), "runner", validated.spec.clone())
         };
         let mut command = deploy_of(vms.iter().map(define).collect());
-        let (rollout, state) = (&mut command.rollout, &self.state);
+        let rollout = &mut command.rollout;
+        let state = &self.state;
         *rollout = replicas::rollout(&units);
         let specs: BTreeMap<_, _> = vms.iter().map(|validated| (&validated.vm, &validated.spec)).collect();
         let surplus = state.surplus(specs.keys().copied(), &rollout.settings);
@@ -256,8 +257,8 @@ fn rename_without_its_option_warns_and_stays_a_problem() {
 
 #[test]
 fn rename_is_refused_if_the_old_name_is_not_free() {
-    let (old, new) =
-        (with_volume("data", [None, None]), ("pg", "two", with_volume("data", [Some("db"), None])));
+    let old = with_volume("data", [None, None]);
+    let new = ("pg", "two", with_volume("data", [Some("db"), None]));
     let refusal =
         |cluster: &Cluster, vms: &[Written<'_>]| cluster.plan_flake(vms, true).unwrap_err().to_string();
     let mut cluster = running_with(old.clone());

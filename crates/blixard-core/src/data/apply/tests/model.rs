@@ -128,7 +128,8 @@ impl World {
     /// The leader and each host take one step.
     fn tick(&mut self) {
         self.cluster.at.0 += 5000;
-        let (state, now) = (&self.cluster.state, self.cluster.at);
+        let state = &self.cluster.state;
+        let now = self.cluster.at;
         let mut commands = self.cluster.placement_commands(now);
         let drain = crate::scheduler::drain::plan(state, now);
         commands.extend(drain.operations.into_iter().map(|(vm, operation)| {

@@ -55,7 +55,8 @@ impl Cluster {
     fn move_until(&mut self, last: OperationPhase) -> Vec<OperationPhase> {
         let mut phases = Vec::new();
         while let Some(open) = self.state.data.operations.get(&vm("db")).filter(|open| open.phase != last) {
-            let (phase, moved) = (open.phase, open.as_move().unwrap().clone());
+            let phase = open.phase;
+            let moved = open.as_move().unwrap().clone();
             let done_on = |node: NodeId| self.move_report(node.0, done());
             let report = match phase {
                 Preparing => done_on(moved.to),

@@ -13,7 +13,8 @@ pub(super) fn request(name: &str) -> Command {
 }
 
 pub(super) fn download(node: u64, image: &str) -> Download {
-    let (repository, id) = ("offsite".parse().unwrap(), "0123abcd".to_owned());
+    let repository = "offsite".parse().unwrap();
+    let id = "0123abcd".to_owned();
     let data = Image { image: image.to_owned(), size_mib: 50, instance: Epoch(0) };
     let backup =
         StoredBackup { identities: [].into(), repository, id, taken: UnixMillis(0), vm: vm("other") };

@@ -61,7 +61,9 @@ enum Op {
 }
 
 fn ops() -> impl Strategy<Value = Op> {
-    let (vm, name, node) = (|| 0..VMS.len(), || 0..VOLUMES.len(), || 1..=HOSTS);
+    let vm = || 0..VMS.len();
+    let name = || 0..VOLUMES.len();
+    let node = || 1..=HOSTS;
     let kind = prop_oneof![4 => Just(VolumeKind::Local), 1 => Just(VolumeKind::Ephemeral)];
     let volumes = prop::collection::vec((name(), 10..60_u64, kind), 0..3);
     let reports = prop_oneof![
@@ -280,8 +282,11 @@ fn check_plan(planner: &mut Planner, cluster: &Cluster) {
 }
 
 fn run(ops: &[Op]) -> BTreeMap<&'static str, u32> {
-    let (mut cluster, mut oracle, mut planner) = (hosts(), Oracle::default(), Planner::default());
-    let (mut index, mut reached) = (Index::default(), BTreeMap::<&str, u32>::new());
+    let mut cluster = hosts();
+    let mut oracle = Oracle::default();
+    let mut planner = Planner::default();
+    let mut index = Index::default();
+    let mut reached = BTreeMap::<&str, u32>::new();
     for op in ops {
         for command in commands(op, &cluster) {
             let before = cluster.state.clone();

@@ -97,7 +97,8 @@ fn same_path_on_other_node_needs_both_names() {
     let root_on = |node| Some(Principal::User { node: NodeId(node), uid: 0 });
     let mut web = cluster.vm("web").clone();
     web.generations.values_mut().for_each(|generation| generation.by = root_on(1));
-    let (source, infra) = (web.source.clone(), named("infra"));
+    let source = web.source.clone();
+    let infra = named("infra");
     let flake = FlakeIdentity { source: &source, named: Some(&infra) };
     assert!(cluster.state.belongs_to(&web, flake, root_on(1)));
     assert!(!cluster.state.belongs_to(&web, flake, root_on(2)));

@@ -53,7 +53,8 @@ fn host_confirms_pause_with_grant_from_it() {
     let mut cluster = two_hosts();
     let before = revision(&cluster);
     cluster.ok(pause(None));
-    let (since, leases) = (revision(&cluster), first_leader());
+    let since = revision(&cluster);
+    let leases = first_leader();
     let holding = |held| Heartbeat { holds: Some((Incarnation(1), held)), ..heartbeat(1) };
     assert_eq!(leases.heard(&cluster.state, &holding(before)), None);
     let confirm = leases.heard(&cluster.state, &holding(since)).unwrap();

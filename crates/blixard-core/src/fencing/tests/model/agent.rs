@@ -141,7 +141,8 @@ impl Model {
     /// Sends the deadline to the lease watchdog. Starts the watchdog if there is none, and binds existing VMs to it. A
     /// host that is the only one again has a watchdog without a deadline, or none.
     pub(super) fn feed(&mut self, node: usize, term: LeaseDeadline, lease_ms: u64) {
-        let (now, era) = (self.clock(node), self.fresh());
+        let now = self.clock(node);
+        let era = self.fresh();
         if (self.agent(node).gate.term() == LeaseDeadline::Endless) != (term == LeaseDeadline::Endless) {
             return;
         }
@@ -167,10 +168,12 @@ impl Model {
         let order = lease_watchdog::Order { until: held, daemon: watchdog.daemon }
             .and_then(lease_watchdog::Order { until: Until::At(until.0), daemon });
         let Until::At(until) = order.until else { return };
-        let (until, era) = (BootMillis(until), watchdog.era);
+        let until = BootMillis(until);
+        let era = watchdog.era;
         (watchdog.deadline, watchdog.daemon) = (Some(until), order.daemon);
         machine.bound = true;
-        let (when, boot) = (machine.clock.when(until), machine.boot);
+        let when = machine.clock.when(until);
+        let boot = machine.boot;
         self.agent(node).ready = Ready::Lease(era);
         self.agent(node).voids_earlier = daemon.is_some() || self.flaw == Some(Flaw::UnconfirmedShortening);
         self.at(when, Event::Lapse { node, boot, era });
@@ -182,7 +185,8 @@ impl Model {
         let Some(watchdog) = machine.watchdog.filter(|watchdog| watchdog.era == era) else { return };
         if watchdog.holds(now) {
             let Some(deadline) = watchdog.deadline else { return };
-            let (when, boot) = (machine.clock.when(deadline).max(self.now + 1), machine.boot);
+            let when = machine.clock.when(deadline).max(self.now + 1);
+            let boot = machine.boot;
             return self.at(when, Event::Lapse { node, boot, era });
         }
         self.note("lapse");
@@ -262,7 +266,8 @@ impl Model {
                 }
             }
             (Intent::Run(_), Some(epoch)) if epoch == wanted && ended != Some(wanted) => {
-                let (generation, health) = (GenerationNumber(1), HealthStatus::Healthy);
+                let generation = GenerationNumber(1);
+                let health = HealthStatus::Healthy;
                 self.report(node, vm, wanted, VmReport::Running { generation, health });
             }
             (_, Some(epoch)) => self.order(node, false, Order::Stop { vm, epoch, daemon }),
@@ -325,7 +330,9 @@ impl Model {
         }
         agent.sequence += 1;
         agent.reported.insert(vm.clone(), (epoch, report.clone(), now));
-        let (daemon, sequence, server) = (agent.id, agent.sequence, agent.server);
+        let daemon = agent.id;
+        let sequence = agent.sequence;
+        let server = agent.server;
         let command = Command::Report { node: node_id(node), daemon, sequence, vm, epoch, report };
         let envelope = self.envelope(command);
         self.send(node, server, Message::Propose(envelope.into()));

@@ -113,7 +113,8 @@ impl Model {
             trace: false,
         };
         for _ in 0..MACHINES {
-            let (shows, rate) = (model.rng.below(1_000_000), model.rate());
+            let shows = model.rng.below(1_000_000);
+            let rate = model.rate();
             model.machines.push(Machine {
                 up: true,
                 boot: 0,

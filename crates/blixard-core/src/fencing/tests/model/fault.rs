@@ -86,7 +86,8 @@ impl Model {
     }
 
     fn block_one_way(&mut self, node: usize) {
-        let (to, until) = (self.rng.pick(MACHINES), self.now + self.rng.spread(25 * SECOND));
+        let to = self.rng.pick(MACHINES);
+        let until = self.now + self.rng.spread(25 * SECOND);
         if to != node {
             self.block(node, to, until);
         }
@@ -126,7 +127,8 @@ impl Model {
     }
 
     pub(super) fn boot(&mut self, node: usize) {
-        let (shows, rate) = (self.rng.below(1_000_000), self.rate());
+        let shows = self.rng.below(1_000_000);
+        let rate = self.rate();
         let delay = self.rng.spread(5 * SECOND);
         let machine = &mut self.machines[node];
         if machine.up {

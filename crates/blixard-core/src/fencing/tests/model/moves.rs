@@ -15,7 +15,8 @@ use crate::model::command::{Command, DataCommand, DataReport, MoveRequest, Opera
 impl Model {
     /// Requests a move to this machine, and may cancel it at about the time of its commit.
     pub(super) fn order_move(&mut self, node: usize) {
-        let (name, live) = (VMS[self.rng.pick(VMS.len())], self.rng.one_in(5).then_some(false));
+        let name = VMS[self.rng.pick(VMS.len())];
+        let live = self.rng.one_in(5).then_some(false);
         let request = OperationRequest::Move(MoveRequest { to: node_id(node), live, is_drain: false });
         let server = self.rng.pick(MACHINES);
         self.propose_at(self.now, server, Command::Data(DataCommand::Begin { vm: vm(name), request }));
@@ -72,7 +73,8 @@ impl Model {
 
     fn report_done(&mut self, node: usize, operation: OperationId, phase: OperationPhase) {
         let report = DataReport::Phase { operation, phase, status: PhaseStatus::Done(equal_closure()) };
-        let (daemon, server) = (self.agent(node).id, self.agent(node).server);
+        let daemon = self.agent(node).id;
+        let server = self.agent(node).server;
         let envelope =
             self.envelope(Command::Data(DataCommand::Report { node: node_id(node), daemon, report }));
         self.send(node, server, Message::Propose(envelope.into()));

@@ -104,11 +104,12 @@ impl Model {
     /// Stops a daemon on purpose, or pauses or resumes failover.
     pub(super) fn plan_outage(&mut self, node: usize) {
         if self.exceptions != Exceptions::All || self.rng.one_in(3) {
-            let (lingers, down) = (self.rng.range(SECOND / 2, 4 * SECOND), self.rng.spread(25 * SECOND));
+            let lingers = self.rng.range(SECOND / 2, 4 * SECOND);
+            let down = self.rng.spread(25 * SECOND);
             return self.stop_daemon(node, lingers, down);
         }
-        let (pause, resume) =
-            (FenceCommand::PauseFailover { server: None }, FenceCommand::ResumeFailover { server: None });
+        let pause = FenceCommand::PauseFailover { server: None };
+        let resume = FenceCommand::ResumeFailover { server: None };
         let command = if self.rng.one_in(3) { pause } else { resume };
         self.propose_at(self.now, node, Command::Fence(command));
     }

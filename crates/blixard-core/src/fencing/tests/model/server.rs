@@ -49,7 +49,8 @@ impl Model {
                 let machine = &self.machines[node];
                 let raft = &machine.daemon.as_ref().unwrap().raft;
                 // Quorum rounds are repeated too, because replies may have been lost.
-                let (mut sent, disk) = (Vec::new(), &machine.disk);
+                let mut sent = Vec::new();
+                let disk = &machine.disk;
                 if raft.leads() {
                     sent = raft.broadcast(node, disk);
                     sent.extend(raft.ask(node, disk));
@@ -305,7 +306,8 @@ impl Model {
             Err(_) => return,
         };
         let set = assignments_of(state, to);
-        let (incarnation, revision) = (state.incarnation(), state.applied.revision());
+        let incarnation = state.incarnation();
+        let revision = state.applied.revision();
         let held =
             leading.granted.get(&to).filter(|(stamp, last)| heartbeat.holds == Some(*stamp) && *last == set);
         let content = if held.is_some() { GrantContent::Unchanged } else { GrantContent::Whole(set.clone()) };
@@ -313,7 +315,8 @@ impl Model {
         let term = stamp.term;
         let pace = HostTimings::of(&state.fencing.timings);
         let grant = Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content };
-        let (daemon, delay) = (heartbeat.daemon, self.task());
+        let daemon = heartbeat.daemon;
+        let delay = self.task();
         self.step(node, delay, Step::SendGrant { node: to, daemon, grant: grant.into() });
     }
 
@@ -334,7 +337,8 @@ impl Model {
     }
 
     fn leader_tick(&mut self, node: usize) {
-        let (now, wall) = (self.clock(node), self.wall());
+        let now = self.clock(node);
+        let wall = self.wall();
         self.check_quorum(node, now);
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
@@ -365,7 +369,8 @@ impl Model {
 
     /// Proposes after a random delay, because anything can happen between a decision and its proposal.
     pub(super) fn propose_soon(&mut self, node: usize, command: Command) {
-        let (envelope, delay) = (self.envelope(command), self.task());
+        let envelope = self.envelope(command);
+        let delay = self.task();
         self.step(node, delay, Step::Propose(envelope.into()));
     }
 

@@ -261,7 +261,8 @@ fn continued_unit_is_judged_by_the_new_checks_alone() {
         let memory = VmMemory { checks, checked: Some(checked.clone()), ..healthy };
         check_active(3000, Assignment { epoch, intent: Intent::Run(next.clone()) }, memory, expected);
     };
-    let (old, new) = (&Health::default(), &next.spec.health);
+    let old = &Health::default();
+    let new = &next.spec.health;
     check(old, Checks::Passed, "probe 2");
     check(new, Checks::Passed, "report at 1: running 2, healthy");
     check(new, failed("refused"), "report at 1: running 2, unhealthy: refused");

@@ -41,7 +41,8 @@ enum Event {
 }
 
 fn events() -> impl Strategy<Value = Event> {
-    let (vm, host) = (0..VMS.len(), 0..2_usize);
+    let vm = 0..VMS.len();
+    let host = 0..2_usize;
     let wanted = prop_oneof![Just(Desired::Running), Just(Desired::Stopped)];
     let at = 0..6_usize;
     prop_oneof![

@@ -83,7 +83,8 @@ fn retry_of_own_prefetch_keeps_standby_running() {
     };
     let units = BTreeMap::from([(vm("web"), active(1, 1))]);
     let next = |outcome, last_error: Option<&str>| {
-        let (generation, last_error) = (GenerationNumber(2), last_error.map(str::to_owned));
+        let generation = GenerationNumber(2);
+        let last_error = last_error.map(str::to_owned);
         let reported = VmReport::Preparing { generation, last_error };
         let web_memory = acknowledged(prepared(1, 2, Some(outcome)), 1, reported);
         let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), web_memory)]);

@@ -18,7 +18,8 @@ fn completed_task_is_reported_and_not_restarted() {
     check(Some(task(1, 1)), Some(completed(1, 1)), started(1, 1), gone);
     // Also by a daemon that was down when the task ended.
     check(Some(task(1, 1)), Some(completed(1, 1)), nothing(), gone);
-    let (epoch, generation) = (Epoch(1), GenerationNumber(1));
+    let epoch = Epoch(1);
+    let generation = GenerationNumber(1);
     let over = Ended { epoch, generation, exit: Exit::Succeeded, reason: "".into() };
     let memory = VmMemory { ended: Some(over), ..nothing() };
     check(Some(task(1, 1)), None, memory.clone(), "report at 1: succeeded 1");

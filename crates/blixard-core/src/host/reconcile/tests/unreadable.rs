@@ -6,7 +6,8 @@ use crate::fencing::assignment::Unreadable;
 const REASON: &str = "update blixardd on n1";
 
 fn unreadable(epoch: u64, generation: Option<u64>) -> Assignment {
-    let (generation, reason) = (generation.map(GenerationNumber), REASON.to_owned());
+    let generation = generation.map(GenerationNumber);
+    let reason = REASON.to_owned();
     let intent = Intent::Unreadable(Unreadable { generation, reason });
     Assignment { epoch: Epoch(epoch), intent }
 }
@@ -18,7 +19,8 @@ fn running_vm_survives_unreadable_assignment() {
         check(Some(unreadable(1, Some(2))), Some(unit(1, 1, state.clone())), started(1, 1), &reported);
         check(Some(unreadable(1, None)), Some(unit(1, 1, state)), started(1, 1), "wait");
     }
-    let (generation, last_error) = (GenerationNumber(2), Some(REASON.to_owned()));
+    let generation = GenerationNumber(2);
+    let last_error = Some(REASON.to_owned());
     let known = acknowledged(started(1, 1), 1, VmReport::Preparing { generation, last_error });
     check(Some(unreadable(1, Some(2))), Some(active(1, 1)), known, "wait");
 }

@@ -56,7 +56,8 @@ fn report_is_bounded_and_needs_version_10() {
 #[test]
 fn events_record_each_conflict_once() {
     let mut net = Tracked::created_at(StateMachineVersion::V10);
-    let (node, since) = (NodeId(1), net.cluster.state.applied.revision());
+    let node = NodeId(1);
+    let since = net.cluster.state.applied.revision();
     net.ok(report_conflicts(&[53, 80]));
     net.ok(report_conflicts(&[80, 443]));
     let events = net.cluster.state.events_after(since).unwrap().map(|event| event.kind.clone());

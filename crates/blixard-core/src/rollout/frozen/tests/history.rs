@@ -31,7 +31,8 @@ fn failed_generation_stays_marked_after_the_next_update() {
     assert_eq!(outcomes(&world, "db"), [Healthy, Failed, Healthy]);
     assert_eq!(outcomes(&world, "web-0"), [Healthy, Failed, Healthy]);
     assert_eq!(outcomes(&world, "web-1"), [Healthy, Unproven, Healthy]);
-    let (state, db) = (&world.cluster.state, world.cluster.vm("db"));
+    let state = &world.cluster.state;
+    let db = world.cluster.vm("db");
     let numbers: Vec<u64> =
         db.generations.values().map(|generation| added_by(state, generation).unwrap().0).collect();
     assert_eq!(numbers, [1, 2, 3]);

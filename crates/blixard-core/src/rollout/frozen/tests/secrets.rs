@@ -69,7 +69,8 @@ fn bad_value_is_taken_back_from_every_user() {
 #[test]
 fn failed_vm_gets_the_value_at_once_and_reverts_nothing() {
     let mut world = World::with(&[using(plain("db", "a", &[]))]);
-    let (node, Epoch(epoch)) = (world.host("db"), world.cluster.vm("db").last_epoch);
+    let node = world.host("db");
+    let Epoch(epoch) = world.cluster.vm("db").last_epoch;
     let unhealthy = HealthStatus::Unhealthy { reason: "login".into() };
     world.cluster.ok(report(node, "db", epoch, running(1, unhealthy)));
     world.cluster.ok(set("key", "bad"));

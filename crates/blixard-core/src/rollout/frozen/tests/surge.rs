@@ -53,7 +53,8 @@ impl World {
 #[test]
 fn second_instance_takes_over_before_the_first_stops() {
     let mut world = World::with(&[single("a")]);
-    let (host, first) = (world.host("web"), world.address("web"));
+    let host = world.host("web");
+    let first = world.address("web");
     let addresses = |world: &World| {
         let vms = NetworkMap::of(&world.cluster.state).vms;
         vms.into_iter().map(|(name, vm)| (name, vm.address)).collect::<Vec<_>>()

@@ -45,7 +45,8 @@ fn cancel() -> Command {
 }
 
 fn fire(generation: u64, due: u64) -> Command {
-    let (generation, due) = (GenerationNumber(generation), UnixMillis(due));
+    let generation = GenerationNumber(generation);
+    let due = UnixMillis(due);
     Command::Task(TaskCommand::Fire { vm: vm("job"), generation, due })
 }
 

@@ -52,7 +52,9 @@ fn unhealthy_generation_rolls_back_to_last_healthy() {
     cluster.ok(report(1, "web", 1, unhealthy(3)));
     assert_eq!(target(&cluster), 1, "generation 2 was never healthy");
     let event = cluster.state.events.iter().next_back().unwrap().kind.clone();
-    let (from, to, reason) = (GenerationNumber(3), GenerationNumber(1), "no answer".to_owned());
+    let from = GenerationNumber(3);
+    let to = GenerationNumber(1);
+    let reason = "no answer".to_owned();
     assert_eq!(event, EventKind::Rollback { vm: vm("web"), from, to, reason });
     // Later reports about the failed generation change nothing.
     cluster.ok(report(1, "web", 1, unhealthy(3)));

@@ -61,7 +61,8 @@ impl Bench {
     /// Like `leading`, before the first round has ended.
     pub(crate) fn elected(timings: Option<LeaseTimings>) -> Self {
         let state_store = Arc::new(StateStore::default());
-        let (log, elsewhere) = (Log::new(&state_store), Log::new(&Arc::new(StateStore::default())));
+        let log = Log::new(&state_store);
+        let elsewhere = Log::new(&Arc::new(StateStore::default()));
         log.append(init_cluster());
         let registered = [(1, Role::Server), (OPEN, Role::Host), (HOST, Role::Host)];
         for (node, role) in registered {
@@ -72,7 +73,8 @@ impl Bench {
         }
         let (leases, asks) = LeaseManagerHandle::new();
         let clock = Arc::new(TestClock::new());
-        let (members, keys) = (Arc::<Members>::default(), tempfile::tempdir().unwrap());
+        let members = Arc::<Members>::default();
+        let keys = tempfile::tempdir().unwrap();
         let server = Server {
             audit: crate::AuditLog::disabled(),
             node: HERE,
@@ -137,7 +139,8 @@ impl Bench {
     }
 
     pub(crate) async fn ask_with(&self, heartbeat: Heartbeat) -> PendingGrant {
-        let (handle, received) = (self.server.leases.clone(), self.clock.boot());
+        let handle = self.server.leases.clone();
+        let received = self.clock.boot();
         let mut asked = PendingGrant(Box::pin(async move { handle.ask(heartbeat, received).await }));
         assert!(asked.0.as_mut().now_or_never().is_none(), "got a response before the lease manager ran");
         settle().await;

@@ -17,7 +17,8 @@ fn from<T>(caller: &Caller, message: T) -> Request<T> {
 /// Every response that describes `shop/web`.
 async fn responses(bench: &Bench, caller: Caller) -> [String; 6] {
     let api = VmApi { server: bench.server.clone(), hosts: Arc::new(super::hosts::Hosts(None)) };
-    let (vm, stale) = ("shop/web".to_owned(), true);
+    let vm = "shop/web".to_owned();
+    let stale = true;
     let shown = api.get(from(&caller, GetVmRequest { vm: vm.clone(), stale })).await.unwrap();
     let listed = api.list(from(&caller, ListVmsRequest { stale, ..Default::default() })).await.unwrap();
     let explained = api.explain(from(&caller, ExplainVmRequest { vm, stale })).await.unwrap();
@@ -42,7 +43,8 @@ async fn console_lines_need_the_role_operator_in_their_tenant() {
             let roles = [("shop".parse().unwrap(), role), ("blog".parse().unwrap(), TenantRole::Deployer)];
             responses(&bench, Caller::unaudited(None, Grants { roles: roles.into(), ..Grants::default() }))
         };
-        let (viewer, operator) = (with(TenantRole::Viewer).await, with(TenantRole::Operator).await);
+        let viewer = with(TenantRole::Viewer).await;
+        let operator = with(TenantRole::Operator).await;
         assert!(viewer[..3].iter().all(|text| text.contains("exited with status 3")), "{viewer:?}");
         assert_eq!(viewer.map(|text| text.contains("hunter2")), [false; 6]);
         assert_eq!(operator.map(|text| text.contains("hunter2")), [true, true, true, false, false, false]);

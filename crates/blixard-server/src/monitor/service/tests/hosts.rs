@@ -60,7 +60,8 @@ impl HostMonitoringService for Meter {
 #[tokio::test]
 async fn measurements_come_only_from_the_host_of_a_vm() {
     let (channel, _serving) = serve(Routes::new(HostMonitoringServiceServer::new(Meter))).await;
-    let (inputs, hosts) = (Inputs::of(&two_tenants()), Hosts(Some(channel)));
+    let inputs = Inputs::of(&two_tenants());
+    let hosts = Hosts(Some(channel));
     let usage = usage::measure(&hosts, usage::rows(&inputs.view(), &UsageRequest::default()).unwrap()).await;
     let vms: Vec<_> =
         usage.vms.iter().map(|vm| (vm.vm.as_str(), vm.sample.is_some(), vm.volumes.len())).collect();
@@ -104,7 +105,8 @@ async fn health_without_quorum_names_the_dead_server_within_a_second() {
 
 #[tokio::test]
 async fn silence_needs_evidence_and_ends_with_any_contact() {
-    let (state, mut liveness) = (Inputs::of(&two_tenants()).state, Liveness::default());
+    let state = Inputs::of(&two_tenants()).state;
+    let mut liveness = Liveness::default();
     liveness.record_heartbeat(NodeId(2), BootMillis(0));
     liveness.record_heartbeat(NodeId(3), BootMillis(0));
     let mut silent = |at, has_heartbeats, probes: &[(u64, bool)]| {
@@ -120,11 +122,13 @@ async fn silence_needs_evidence_and_ends_with_any_contact() {
 
 #[tokio::test]
 async fn suspects_take_turns() {
-    let (mut state, mut liveness) = (Inputs::of(&two_tenants()).state, Liveness::default());
+    let mut state = Inputs::of(&two_tenants()).state;
+    let mut liveness = Liveness::default();
     let mut host = state.nodes[&NodeId(2)].clone();
     host.address = Some("127.0.0.1:7440".parse().unwrap());
     state.nodes.extend((100..200).map(|id| (NodeId(id), host.clone())));
-    let (started, mut sizes) = (BootMillis(1), Vec::new());
+    let started = BootMillis(1);
+    let mut sizes = Vec::new();
     for _ in 0..2 {
         let suspects = liveness.suspects(&state, started);
         sizes.push(suspects.len());

@@ -14,8 +14,10 @@ use super::*;
 /// A node joins under a name that the policy reserves, is cut off by a recovery, and returns.
 fn reserved_name() -> Vec<Command> {
     let join = |byte, is_named: bool, rejoins| {
-        let (token, name) = (Sha256Hash([byte; 32]), "edge".parse::<blixard_model::NodeName>().unwrap());
-        let (roles, allowed) = ([Role::Host], is_named.then(|| name.clone()));
+        let token = Sha256Hash([byte; 32]);
+        let name = "edge".parse::<blixard_model::NodeName>().unwrap();
+        let roles = [Role::Host];
+        let allowed = is_named.then(|| name.clone());
         let create =
             MembershipCommand::CreateToken { token, roles: roles.into(), ttl_ms: 60_000, name: allowed };
         let admit = AdmitNode { token, key: token, name, roles: roles.into(), address: None, rejoins };
@@ -31,7 +33,8 @@ fn reserved_name() -> Vec<Command> {
 
 /// Both key rotations, a write with a replaced key, and a report of addresses.
 fn keys_and_network() -> Vec<Command> {
-    let (id, key) = (|| "key".parse().unwrap(), |byte| Sha256Hash([byte; 32]));
+    let id = || "key".parse().unwrap();
+    let key = |byte| Sha256Hash([byte; 32]);
     let set = |byte| SecretCommand::SetWithKey { id: id(), ciphertext: "AAAA".to_owned(), key: key(byte) };
     let secrets = [
         SecretCommand::AdoptKey { fingerprint: key(1) },
@@ -132,7 +135,8 @@ fn version_10_changes_match_golden_digests() {
 #[test]
 fn version_10_tokens_match_golden_digests() {
     let policy = Policy::parse(r#"{ "tokenRenewalLimitMs": 100, "users": { "ci": {} } }"#).unwrap();
-    let (hash, user) = (Sha256Hash([1; 32]), "ci".parse().unwrap());
+    let hash = Sha256Hash([1; 32]);
+    let user = "ci".parse().unwrap();
     let tokens = [
         AccessCommand::ApplyPolicy { policy: Box::new(policy) },
         AccessCommand::CreateToken { hash, user, ttl_ms: 50, note: String::new() },
@@ -151,7 +155,8 @@ fn version_10_tokens_match_golden_digests() {
 fn version_10_operations_match_golden_digests() {
     use OperationPhase::{Copying, Installing, Uploading};
 
-    let (vm, name) = (|| "db".parse().unwrap(), || "first".parse().unwrap());
+    let vm = || "db".parse().unwrap();
+    let name = || "first".parse().unwrap();
     let begin = |request| Command::Data(DataCommand::Begin { vm: vm(), request });
     let data = Volume::new("data", "data.img", 100);
     let backup =
@@ -232,7 +237,8 @@ fn version_10_ingress_matches_golden_digests() {
     use blixard_core::ingress::state::{Issued, OrderFailure, Origin};
     use blixard_core::model::command::IngressCommand;
 
-    let (name, key) = (|| "a.test".parse().unwrap(), Sha256Hash([2; 32]));
+    let name = || "a.test".parse().unwrap();
+    let key = Sha256Hash([2; 32]);
     let policy = apply_policy(r#"{"ingress": {"acme": {"email": "a@b.test", "acceptTerms": true}}}"#);
     let json = json!({
         "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "identity": {}, "network": { "egress": "none" },
@@ -267,7 +273,8 @@ fn version_10_ingress_matches_golden_digests() {
 #[test]
 fn version_10_stale_evaluation_matches_golden_digests() {
     let record = |(name, is_resolved): (&str, bool)| {
-        let (source, at) = ("path:/flake".parse().unwrap(), UnixMillis(7));
+        let source = "path:/flake".parse().unwrap();
+        let at = UnixMillis(7);
         let stale = blixard_core::model::StaleEvaluation { source, name: name.to_owned(), at };
         Command::StaleEvaluation { stale, is_resolved }
     };
@@ -282,7 +289,8 @@ fn version_10_stale_evaluation_matches_golden_digests() {
 fn version_10_automation_matches_golden_digests() {
     let policy = r#"{"gitops": {"infra": {"url": "https://a.test/infra", "user": "admin"}}, "notifications": {"ops": {"urlSecret": "url"}}}"#;
     let setup = [members(), upgrade(StateMachineVersion::V10), vec![apply_policy(policy)]].concat();
-    let (commit, first) = ("a".repeat(40), setup.len());
+    let commit = "a".repeat(40);
+    let first = setup.len();
     let report = |round: usize, report| json!({ "report": { "round": { "name": "infra", "round": round }, "report": report } });
     let alert = json!({ "topic": { "kind": "commit", "subject": "infra" }, "episode": "a" });
     let log = [

@@ -11,7 +11,8 @@ use super::*;
 pub(super) fn flake(runner: &str, replicas: u32) -> Command {
     let names = (0..replicas).map(|index| format!("app-{index}")).chain(["store".to_owned()]);
     let vms = names.flat_map(|name| deployment(&name, runner, |_| {}).vms).collect();
-    let (replicas, after) = (Some(replicas), vec!["store".parse().unwrap()]);
+    let replicas = Some(replicas);
+    let after = vec!["store".parse().unwrap()];
     let settings = Rollout {
         strategy: blixard_model::settings::UpdateStrategy::Restart,
         protection: blixard_model::settings::Protection::default(),
@@ -76,7 +77,8 @@ fn version_9_log_matches_golden_digests() {
 
 #[test]
 fn version_9_task_log_matches_golden_digests() {
-    let (vm, generation) = (|| "nightly".parse().unwrap(), GenerationNumber(1));
+    let vm = || "nightly".parse().unwrap();
+    let generation = GenerationNumber(1);
     let nightly = |runner| {
         deploy("nightly", runner, |spec| {
             let schedule = Schedule { cron: "0 3 * * *".to_owned(), time_zone: "Europe/Berlin".to_owned() };
@@ -124,7 +126,8 @@ fn version_9_forced_stop_log_matches_golden_digests() {
 
 #[test]
 fn version_9_outages_log_matches_golden_digests() {
-    let (node, daemon) = (NodeId(1), daemon(1));
+    let node = NodeId(1);
+    let daemon = daemon(1);
     let setup = vec![
         session(1, NodeFacts { machine_version: StateMachineVersion::V9, restart_lease_ms: 9000, ..facts() }),
         deploy("pinned", "pinned-1", |spec| spec.placement.on_partition = OnPartition::Auto),
@@ -161,7 +164,8 @@ fn version_9_network_log_matches_golden_digests() {
             spec.ports.insert("http".to_owned(), Port::new(80, publish, Protocol::Tcp));
         })
     };
-    let (node, key) = (NodeId(1), format!("{}=", "A".repeat(43)));
+    let node = NodeId(1);
+    let key = format!("{}=", "A".repeat(43));
     let network = vec![
         session_at(1, StateMachineVersion::V9),
         networked("early", None),
@@ -202,7 +206,8 @@ fn version_9_access_log_matches_golden_digests() {
         "tenants": { "shop": { "quota": { "vms": 2, "memoryMib": "1GiB" }, "allow": { "ports": [80] } } },
         "users": { "ci": { "roles": { "shop": "deployer" }, "logins": ["ci@n1"], "rateLimit": { "burst": 9 } } }
     }"#;
-    let (user, hash) = ("ci".parse().unwrap(), |byte| Sha256Hash([byte; 32]));
+    let user = "ci".parse().unwrap();
+    let hash = |byte| Sha256Hash([byte; 32]);
     let token = |byte| AccessCommand::CreateToken { hash: hash(byte), user, ttl_ms: 9, note: "n".to_owned() };
     let named = |vm| {
         let commit = Some(FlakeCommit { rev: "a".repeat(40), time: 5, count: Some(3) });

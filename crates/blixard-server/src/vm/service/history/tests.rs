@@ -59,7 +59,8 @@ async fn older_client_gets_only_current_host() {
 async fn unresponsive_earlier_host_warns_after_timeout() {
     let bench = Bench::elected(None);
     let vm = bench.deployed_on(OPEN);
-    let (api, started) = (TestHosts::default().api(&bench), Instant::now());
+    let api = TestHosts::default().api(&bench);
+    let started = Instant::now();
     let (sources, warnings) = api.open_earlier(NodeId(HOST), &vm, &request(None)).await;
     assert_eq!((sources.len(), started.elapsed()), (0, Duration::from_secs(2)));
     let warnings: Vec<_> = warnings.iter().map(describe).collect();

@@ -120,9 +120,11 @@ impl World {
     }
 
     fn run_guest(&mut self, node: u64, id: &VmId, epoch: Epoch, run: &RunIntent) -> Vec<VmReport> {
-        let (number, is_broken) = (run.generation.0, run.closure.root.as_str().ends_with("broken"));
+        let number = run.generation.0;
+        let is_broken = run.closure.root.as_str().ends_with("broken");
         let is_slow = self.below(3) == 0;
-        let (state, host) = (&self.cluster.state, self.hosts.get_mut(&node).unwrap());
+        let state = &self.cluster.state;
+        let host = self.hosts.get_mut(&node).unwrap();
         let starts = host.guests.insert(id.clone(), (epoch, run.generation)) != Some((epoch, run.generation));
         let is_missing = |name, instance| {
             host.get(&volume_id(id, name), instance).is_none()
@@ -210,7 +212,9 @@ impl World {
     }
 
     fn execute(&mut self, node: u64, open: &Operation, order: &OperationOrder, step: &Step) -> Option<()> {
-        let (id, work, host) = (&open.vm, order.key.to_string(), self.hosts.get_mut(&node).unwrap());
+        let id = &open.vm;
+        let work = order.key.to_string();
+        let host = self.hosts.get_mut(&node).unwrap();
         let read = |stored: &Contents| {
             order
                 .volumes
@@ -246,7 +250,8 @@ impl World {
             }
             Step::Rename(rename) => {
                 for (name, (old, instance)) in &rename.volumes {
-                    let (from, to) = (volume_id(&rename.from, old), volume_id(id, name));
+                    let from = volume_id(&rename.from, old);
+                    let to = volume_id(id, name);
                     let Some(content) = host.get(&from, *instance) else { continue };
                     host.images.remove(&(from.clone(), *instance));
                     host.put(&to, order.volumes[name].instance, content);
@@ -317,7 +322,9 @@ impl World {
     /// With `keep.last = 1`, restic lets all but the newest expire.
     fn upload(&mut self, vm: &VmId, Upload { cluster, taken, history, .. }: &Upload, contents: Contents) {
         let id = format!("{:08x}", self.cluster.index);
-        let (vm, cluster, identities) = (Some(vm.clone()), Some(*cluster), history.identities.clone());
+        let vm = Some(vm.clone());
+        let cluster = Some(*cluster);
+        let identities = history.identities.clone();
         let backup = ListedBackup {
             id: id.clone(),
             taken: *taken,

@@ -68,7 +68,8 @@ impl Oracle {
         content: Content,
         repository: &[(ListedBackup, Contents)],
     ) {
-        let (id, line) = (&volume.vm, content.line);
+        let id = &volume.vm;
+        let line = content.line;
         self.announced.remove(volume);
         self.require(
             self.latest.get(&line).is_none_or(|write| *write == content.last_write),

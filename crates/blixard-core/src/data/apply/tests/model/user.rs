@@ -84,8 +84,10 @@ impl World {
     pub(super) fn act(&mut self) {
         let app = self.flake[self.below(3) / 2];
         let id = vm(app.names[self.below(8) / 7]);
-        let (name, node) = (id.to_string(), self.pick(self.hosts.keys().copied().collect()).unwrap());
-        let (repository, initializes) = ("offsite".parse().unwrap(), false);
+        let name = id.to_string();
+        let node = self.pick(self.hosts.keys().copied().collect()).unwrap();
+        let repository = "offsite".parse().unwrap();
+        let initializes = false;
         match self.below(36) {
             0..=10 => self.edit(),
             11 => drop(self.ask(Command::Rollout(RolloutCommand::Rollback { to: None }))),
@@ -112,8 +114,11 @@ impl World {
     }
 
     fn edit(&mut self) {
-        let (before, has_renamed_from) = (self.flake, self.below(5) > 0 && self.is_current());
-        let (which, edit, is_broken) = (self.below(3) / 2, self.below(12), self.below(3) == 0);
+        let before = self.flake;
+        let has_renamed_from = self.below(5) > 0 && self.is_current();
+        let which = self.below(3) / 2;
+        let edit = self.below(12);
+        let is_broken = self.below(3) == 0;
         let app = &mut self.flake[which];
         (app.version, app.is_broken, app.is_removed) = (self.cluster.index, is_broken, false);
         match edit {
@@ -208,7 +213,8 @@ impl World {
             return None;
         }
         let (name, record) = state.volumes_of(id).find(|(_, record)| !record.image.starts_with('/'))?;
-        let (volume, node) = (volume_id(id, name), record.node.0);
+        let volume = volume_id(id, name);
+        let node = record.node.0;
         self.hosts.get_mut(&node)?.imports.insert(volume.clone(), self.oracle.new_content());
         self.trace.push(format!("import {volume}"));
         self.is_current().then(|| self.report_data(node, DataReport::Imported(volume)))
@@ -229,7 +235,9 @@ impl World {
     }
 
     fn remove(&mut self, id: &VmId, app: App) {
-        let (name, lines, kind) = (id.to_string(), self.lines_of(id), self.below(5));
+        let name = id.to_string();
+        let lines = self.lines_of(id);
+        let kind = self.below(5);
         let command = match kind {
             0 => fixture::delete(&name),
             1 => fixture::discard(&name),

@@ -59,7 +59,8 @@ impl Host {
         self.view = Some(self.units.clone());
         for (vm, unit) in &self.units {
             let memory = self.memory.entry(vm.clone()).or_default();
-            let (epoch, generation) = (unit.epoch.unwrap(), unit.generation.unwrap());
+            let epoch = unit.epoch.unwrap();
+            let generation = unit.generation.unwrap();
             if memory.running.is_none_or(|known| (known.epoch, known.generation) != (epoch, generation)) {
                 memory.running = Some(Started { epoch, generation, at: now });
             }
@@ -226,7 +227,8 @@ impl Host {
         for (vm, action) in std::mem::take(&mut self.work) {
             self.take_effect(&vm, &action, done);
         }
-        let (starts, pid) = (self.starts + 1, self.pid);
+        let starts = self.starts + 1;
+        let pid = self.pid;
         *self = Self { starts, pid, units: std::mem::take(&mut self.units), ..Self::default() };
     }
 
