@@ -16,16 +16,21 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_reflection::server::{Builder, Error};
 
 /// The services that reflection lists. The others are for nodes.
-const LISTED: [&str; 18] = [
+const LISTED: [&str; 25] = [
     health_server::SERVICE_NAME,
     v1::access_service_server::SERVICE_NAME,
     v1::audit_service_server::SERVICE_NAME,
+    v1::backup_service_server::SERVICE_NAME,
+    v1::build_service_server::SERVICE_NAME,
     v1::cluster_service_server::SERVICE_NAME,
     v1::deploy_service_server::SERVICE_NAME,
     v1::deployment_service_server::SERVICE_NAME,
+    v1::gitops_service_server::SERVICE_NAME,
     v1::guest_service_server::SERVICE_NAME,
+    v1::local_service_server::SERVICE_NAME,
     v1::monitoring_service_server::SERVICE_NAME,
     v1::network_service_server::SERVICE_NAME,
+    v1::notification_service_server::SERVICE_NAME,
     v1::operation_service_server::SERVICE_NAME,
     v1::placement_service_server::SERVICE_NAME,
     v1::secret_service_server::SERVICE_NAME,
@@ -33,8 +38,10 @@ const LISTED: [&str; 18] = [
     v1::store_service_server::SERVICE_NAME,
     v1::task_service_server::SERVICE_NAME,
     v1::vm_service_server::SERVICE_NAME,
-    v1::volume_backup_service_server::SERVICE_NAME,
     v1::volume_service_server::SERVICE_NAME,
+    v1::volume_backup_service_server::SERVICE_NAME,
+    v1::volume_file_service_server::SERVICE_NAME,
+    v1::volume_import_service_server::SERVICE_NAME,
 ];
 
 /// How long a health check waits for a quorum, and the pause between the checks of a watch.

@@ -29,6 +29,7 @@ fn await_health(host: &Host, status: u8) -> anyhow::Result<()> {
 }
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
+    let manual = std::fs::read_to_string(context.workspace.root().join("docs/manual/api.md"))?;
     let [n1, n2, n3, host] =
         &start_cluster(context, [Kind::AllRoles, Kind::Witness, Kind::Witness, Kind::Host])?;
 
@@ -38,7 +39,10 @@ pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
             let method = format!("grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
             // The request's fields 7 and 4: `list_services` and `file_containing_symbol`.
             let listed = caller.shell(&call(&method, b"\x3a\x00"))?;
-            ensure!(listed.contains(&hex("blixard.v1.VmService")), "{version} lists no VmService: {listed}");
+            for service in manual.split('`').filter(|word| word.ends_with("Service")) {
+                let name = hex(&format!("blixard.v1.{service}"));
+                ensure!(listed.contains(&name), "{version} lists no {service}: {listed}");
+            }
             ensure!(!listed.contains(&hex("RaftService")), "{version} lists an internal service");
             let file = caller.shell(&call(&method, b"\x22\x14blixard.v1.VmService"))?;
             ensure!(file.contains(&hex("RestartVmRequest")), "{version} does not describe VmService: {file}");
