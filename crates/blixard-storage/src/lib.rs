@@ -52,9 +52,8 @@ use register::{Entry, Kind, Register};
 
 pub use ceph::{Ceph, CephAccess};
 pub use copies::DiskCopies;
-pub use copies::backup::medium::NETWORK_FILE_SYSTEMS;
 pub use ext4::program::read_files;
-pub use places::{ListedPaths, inspect_files};
+pub use places::{ListedPaths, MountTable, inspect_files};
 pub use program::Programs;
 pub use restic::Restic;
 pub use restic::mount::run_mount_helper;

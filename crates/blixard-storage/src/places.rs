@@ -47,7 +47,7 @@ pub(crate) use self::claim::{Claimed, Purpose};
 pub(crate) use self::fingerprint::Fingerprint;
 pub use self::helper::inspect_files;
 pub(crate) use self::listing::{FileError, shown};
-pub(crate) use self::mounts::MountTable;
+pub use self::mounts::MountTable;
 pub(crate) use self::script::{Script, Transfer};
 pub(crate) use self::survey::{ADMIN_SNAPSHOTS, Layout, has_data};
 

@@ -5,6 +5,23 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+/// The types of file systems that several hosts mount at once.
+const NETWORK_FILE_SYSTEMS: [&str; 13] = [
+    "nfs",
+    "nfs4",
+    "cifs",
+    "smb3",
+    "ceph",
+    "fuse.ceph-fuse",
+    "fuse.glusterfs",
+    "fuse.sshfs",
+    "fuse.juicefs",
+    "lustre",
+    "beegfs",
+    "gfs2",
+    "ocfs2",
+];
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mounted {
     id: u64,
@@ -22,7 +39,7 @@ pub(crate) struct Mounted {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MountTable(Vec<Mounted>);
+pub struct MountTable(Vec<Mounted>);
 
 /// The kernel writes a space, a tab, a newline, a backslash and a comma in octal.
 fn unescape(field: &str) -> String {
@@ -48,6 +65,10 @@ impl Mounted {
         })
     }
 
+    pub(crate) fn is_on_network(&self) -> bool {
+        NETWORK_FILE_SYSTEMS.contains(&self.kind.as_str())
+    }
+
     /// Equal for file systems that fail together, as the datasets of a ZFS pool do.
     pub(crate) fn disk(&self) -> &str {
         if self.kind == "zfs" { self.source.split('/').next().unwrap_or_default() } else { &self.device }
@@ -61,11 +82,11 @@ impl Mounted {
 }
 
 impl MountTable {
-    pub(crate) fn read() -> io::Result<Self> {
+    pub fn read() -> io::Result<Self> {
         Ok(Self::parse(&String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?)))
     }
 
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         Self(text.lines().filter_map(Mounted::parse).collect())
     }
 
@@ -80,6 +101,11 @@ impl MountTable {
             children.min_by_key(|mount| mount.point.len())
         };
         std::iter::successors(root.copied(), first_child).take(on_the_way.len()).last()
+    }
+
+    /// Whether a path without links is on a file system that several hosts mount at once.
+    pub fn is_on_network(&self, path: &str) -> bool {
+        self.containing(path).is_some_and(Mounted::is_on_network)
     }
 
     pub(crate) fn is_mount_point(&self, path: &str) -> bool {

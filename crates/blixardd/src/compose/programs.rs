@@ -15,7 +15,7 @@ use blixard_linux::vmm_api::ApiPauses;
 use blixard_model::chain;
 use blixard_network::HaProxy;
 use blixard_nix::{CacheOptions, NixCli, NixCliOptions};
-use blixard_storage::{Ceph, DiskCopies, DiskVolumes, ListedPaths, Programs, Restic};
+use blixard_storage::{Ceph, DiskCopies, DiskVolumes, ListedPaths, MountTable, Programs, Restic};
 
 use crate::config::{Config, directories};
 
@@ -100,9 +100,7 @@ pub(super) fn operations(
     let copies = DiskCopies::new(volumes.clone(), mirrors, Arc::new(Qmp::default()), programs, restic);
     let copies = Arc::new(copies.with_pauses(Arc::new(ApiPauses::new(sandbox))).with_ceph(ceph));
     let shared = config.host.shared_directories.clone();
-    let portable = move || {
-        directories::portable(&shared, &std::fs::read_to_string("/proc/self/mounts").unwrap_or_default())
-    };
+    let portable = move || directories::portable(&shared, &MountTable::read().unwrap_or_default());
     Operations::new(copies.clone())
         .with_files(copies.clone())
         .with_moves(Mover { moves: copies, links })

@@ -8,7 +8,7 @@ use blixard_core::deploy::validate::HIDDEN;
 use blixard_core::model::DirectoryUse;
 use blixard_model::codec::host::encode_image_directory;
 use blixard_model::definition::is_plain_directory;
-use blixard_storage::CephAccess;
+use blixard_storage::{CephAccess, MountTable};
 use serde::Deserialize;
 
 use super::{Config, Host, InvalidKey, SharedVolume, ensure, ensure_absolute, invalid};
@@ -25,20 +25,13 @@ pub(crate) struct SharedDirectory {
     pub(crate) same_on_all_hosts: Option<bool>,
 }
 
-/// The writable directories that keep no VM on this host. `mounts` is the text of `/proc/mounts`, which can be read while a
-/// file server is down.
-pub(crate) fn portable(directories: &BTreeMap<String, SharedDirectory>, mounts: &str) -> BTreeSet<String> {
-    let is_on_network = |path: &str| {
-        let mounted = mounts.lines().filter_map(|line| {
-            let mut fields = line.split(' ').skip(1);
-            Some((fields.next()?.replace(r"\040", " "), fields.next()?))
-        });
-        let nearest =
-            mounted.filter(|(at, _)| Path::new(path).starts_with(at)).max_by_key(|(at, _)| at.len());
-        nearest.is_some_and(|(_, kind)| blixard_storage::NETWORK_FILE_SYSTEMS.contains(&kind))
-    };
+/// The writable directories that keep no VM on this host. Unlike a directory, `mounts` can be read while a file server is down.
+pub(crate) fn portable(
+    directories: &BTreeMap<String, SharedDirectory>,
+    mounts: &MountTable,
+) -> BTreeSet<String> {
     let found = directories.iter().filter(|(path, directory)| {
-        directory.writable && directory.same_on_all_hosts.unwrap_or_else(|| is_on_network(path))
+        directory.writable && directory.same_on_all_hosts.unwrap_or_else(|| mounts.is_on_network(path))
     });
     found.map(|(path, _)| path.clone()).collect()
 }
@@ -124,7 +117,12 @@ mod tests {
 
     #[test]
     fn nearest_mount_decides_unless_the_host_declares() {
-        let mounts = "/dev/a / ext4 rw\nauto /my\\040nas autofs rw\nnas:/ /my\\040nas nfs4 rw\n/dev/b /my\\040nas/disk xfs rw\n";
+        let mounts = MountTable::parse(
+            "20 1 8:1 / / rw - ext4 /dev/a rw\n\
+             21 20 0:5 / /my\\040nas rw - autofs auto rw\n\
+             22 21 0:6 / /my\\040nas rw - nfs4 nas:/ rw\n\
+             23 22 8:2 / /my\\040nas/disk rw - xfs /dev/b rw\n",
+        );
         let declared = [
             ("/my nas/a", None),
             ("/my nas/disk/a", None),
@@ -135,7 +133,7 @@ mod tests {
         let directories = declared.map(|(path, same_on_all_hosts)| {
             (path.to_owned(), SharedDirectory { writable: true, same_on_all_hosts })
         });
-        assert_eq!(Vec::from_iter(portable(&directories.into(), mounts)), ["/my nas/a", "/synced"]);
+        assert_eq!(Vec::from_iter(portable(&directories.into(), &mounts)), ["/my nas/a", "/synced"]);
     }
 
     #[test]

@@ -6,23 +6,6 @@ use blixard_core::data::state::{Backend, Medium, Repository};
 
 use crate::places::MountTable;
 
-/// The types of file systems that several hosts mount at once.
-pub const NETWORK_FILE_SYSTEMS: [&str; 13] = [
-    "nfs",
-    "nfs4",
-    "cifs",
-    "smb3",
-    "ceph",
-    "fuse.ceph-fuse",
-    "fuse.glusterfs",
-    "fuse.sshfs",
-    "fuse.juicefs",
-    "lustre",
-    "beegfs",
-    "gfs2",
-    "ocfs2",
-];
-
 /// `None` if the repository is on another machine.
 pub(super) fn of(repository: &Repository, volumes: &[PathBuf], mounts: &MountTable) -> Option<Medium> {
     if repository.backend() != Backend::Directory {
@@ -32,7 +15,7 @@ pub(super) fn of(repository: &Repository, volumes: &[PathBuf], mounts: &MountTab
         mounts.containing(&path.canonicalize().unwrap_or_else(|_| path.to_owned()).to_string_lossy())
     };
     let mount = mount_of(Path::new(&repository.url))?;
-    if NETWORK_FILE_SYSTEMS.contains(&mount.kind.as_str()) {
+    if mount.is_on_network() {
         return None;
     }
     let is_shared =
