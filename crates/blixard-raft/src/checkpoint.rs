@@ -7,13 +7,11 @@
 mod body;
 mod error;
 mod file;
-mod incoming;
 mod snapshot;
 mod store;
 
 pub(crate) use body::CheckpointBody;
 pub use error::CheckpointError;
-pub(crate) use incoming::receive;
 pub(crate) use store::CheckpointStore;
 
 /// The format version of checkpoints and snapshots.

@@ -20,12 +20,10 @@ const QUEUE_CAPACITY: usize = 4;
 /// A request to compact the Raft log.
 #[derive(Debug)]
 pub(crate) enum Due {
+    /// Take a checkpoint of the applied state.
     Checkpoint,
     /// Remove the Raft log entries up to `upto`, now that a checkpoint covers the log up to `covered`.
-    Purge {
-        upto: u64,
-        covered: LogId,
-    },
+    Purge { upto: u64, covered: LogId },
 }
 
 /// Counts the bytes applied since the last checkpoint, and requests a new checkpoint when they reach the configured

@@ -28,31 +28,18 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Why the Raft log file cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DiskError {
-    /// Another process, or another node in this process, has the file open.
-    #[error("the Raft log file is in use")]
-    InUse,
-    #[error("cannot open the Raft log file")]
-    Open(#[source] io::Error),
-}
-
 /// A `DiskFile` on the real file system, as opposed to a simulated disk.
 #[derive(Debug)]
 pub(crate) struct RealFile(pub(crate) File);
 
 impl RealFile {
-    /// Opens or creates the file, and locks it.
-    pub(crate) fn open(path: &Path) -> Result<Self, DiskError> {
+    /// Opens or creates the file, and locks it. `WouldBlock` means that another process or node has it open.
+    pub(crate) fn open(path: &Path) -> Result<Self, TryLockError> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
-        let file = options.open(path).map_err(DiskError::Open)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Self(file)),
-            Err(TryLockError::WouldBlock) => Err(DiskError::InUse),
-            Err(TryLockError::Error(error)) => Err(DiskError::Open(error)),
-        }
+        let file = options.open(path).map_err(TryLockError::Error)?;
+        file.try_lock()?;
+        Ok(Self(file))
     }
 }
 

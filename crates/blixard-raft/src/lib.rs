@@ -18,7 +18,6 @@
     reason = "`future::ready` would do the work before openraft polls it"
 )]
 
-mod admission;
 mod alive;
 mod batch;
 mod checkpoint;
@@ -31,7 +30,6 @@ pub mod grpc;
 mod json;
 mod log;
 mod machine;
-mod members;
 mod network;
 mod no_peers;
 mod node;
@@ -39,7 +37,6 @@ mod offload;
 mod options;
 mod record;
 mod runtime;
-mod serving;
 mod status;
 mod stop;
 mod ticks;

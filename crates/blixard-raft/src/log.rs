@@ -5,7 +5,6 @@
 //! commit of a [`LogEngine`].
 
 mod engine;
-mod extend;
 mod file;
 pub mod inspect;
 mod store;
@@ -16,9 +15,8 @@ mod writer;
 
 pub use engine::EngineError;
 pub(crate) use engine::LogEngine;
-pub use extend::ExtendError;
 pub(crate) use file::{LogFile, WAL_SECTORS, newer_version};
-pub use store::LogOpenError;
+pub use store::{ExtendError, LogOpenError};
 pub(crate) use store::{FoundLog, LogStore};
 pub(crate) use tail::Tail;
 pub(crate) use writer::WriterHandle;

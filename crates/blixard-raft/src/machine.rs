@@ -128,11 +128,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let alive = self.alive.clone();
         let saved_meta = meta.clone();
         let install = move || {
-            let state = body.read().map_err(|e| stop.fail(&e))?;
-            replicated.restore(&state).map_err(|e| stop.fail(&e))?;
+            let state = body.read().map_err(|error| stop.fail(&error))?;
+            replicated.restore(&state).map_err(|error| stop.fail(&error))?;
             // Free the disk space of the received snapshot file before the checkpoint is written.
             drop(body);
-            checkpoints.save(saved_meta, &state).map_err(|e| stop.fail(&e))?;
+            checkpoints.save(saved_meta, &state).map_err(|error| stop.fail(&error))?;
             drop(alive);
             Ok::<(), io::Error>(())
         };

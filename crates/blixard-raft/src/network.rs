@@ -30,7 +30,7 @@ use openraft::raft::{
 use tokio::sync::oneshot;
 
 use crate::checkpoint::CheckpointBody;
-use crate::types::{Peer, TypeConfig, Vote, node_id};
+use crate::types::{Peer, TypeConfig, Vote};
 use crate::wire::{self, Candidacy, Message, Route};
 
 /// Bounds of the exponential backoff for an unreachable peer.
@@ -46,7 +46,7 @@ type Answers<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeC
 #[derive(Debug)]
 pub(crate) struct PeerNetwork {
     transport: SharedPeerTransport,
-    me: u64,
+    node: u64,
     /// Timeout for a peer's response. See [`RaftOptions`](crate::RaftOptions).
     answer_limit: Duration,
     /// Never notified. openraft drops it when the node stops, which ends the clients' streams.
@@ -72,15 +72,15 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerNetwork {
-    pub(crate) fn new(transport: SharedPeerTransport, me: u64, answer_limit: Duration) -> Self {
-        Self { transport, me, answer_limit, running: ChangeNotifier::default() }
+    pub(crate) fn new(transport: SharedPeerTransport, node: u64, answer_limit: Duration) -> Self {
+        Self { transport, node, answer_limit, running: ChangeNotifier::default() }
     }
 
     fn client(&self, target: u64, peer: &Peer, purpose: Purpose) -> PeerClient {
         PeerClient {
             transport: self.transport.clone(),
-            route: Route { from: self.me, to: target },
-            peer: PeerAddress { node: node_id(target), address: peer.address.clone() },
+            route: Route { from: self.node, to: target },
+            peer: PeerAddress { node: NodeId(target), address: peer.address.clone() },
             purpose,
             answer_limit: self.answer_limit,
             running: self.running.listen(),
@@ -126,6 +126,44 @@ impl PeerClient {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.ask(PeerCall::Heartbeat, &request, limit).await
     }
+
+    fn beats<S>(&self, requests: S, limit: Duration) -> Answers<'_>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        requests.then(move |request| self.beat(request, limit)).boxed()
+    }
+
+    /// Waits for the first request before opening the stream, so that a peer is contacted only with a message to send.
+    async fn open_stream<S>(&self, mut requests: S) -> Result<Answers<'_>, RPCError<TypeConfig>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let route = self.route;
+        let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
+        let requests = stream::iter([first]).chain(requests);
+        let outstanding = Arc::new(AtomicU64::new(0));
+        let asked = Arc::clone(&outstanding);
+        let (guard, messages) = until_guard_dropped(requests.map(move |request| {
+            asked.fetch_add(1, Ordering::Relaxed);
+            wire::request(route, &request)
+        }));
+        // openraft polls a stream to its end, and keeps the log open meanwhile. A hung peer must not delay a shutdown.
+        let mut running = self.running.clone();
+        let mut stopped = async move { running.changed().await }.boxed();
+        let answers = tokio::select! {
+            biased;
+            _ = &mut stopped => return Ok(stream::empty().boxed()),
+            opened = self.transport.append(&self.peer, messages) => opened.map_err(|error| failed(&error))?,
+        };
+        let pending_appends =
+            PendingAppends { answers, outstanding, peer: self.peer.node, limit: self.answer_limit };
+        let answers = pending_appends.with_timeout().map(move |answer| {
+            let _held = &guard;
+            decode(answer)
+        });
+        Ok(answers.take_until(stopped).boxed())
+    }
 }
 
 fn decode<A: Message>(answer: Result<Bytes, PeerError>) -> Result<A, RPCError<TypeConfig>> {
@@ -166,46 +204,6 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     }
 }
 
-impl PeerClient {
-    fn beats<S>(&self, requests: S, limit: Duration) -> Answers<'_>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    {
-        requests.then(move |request| self.beat(request, limit)).boxed()
-    }
-
-    /// Waits for the first request before opening the stream, so that a peer is contacted only with a message to send.
-    async fn open_stream<S>(&self, mut requests: S) -> Result<Answers<'_>, RPCError<TypeConfig>>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-    {
-        let route = self.route;
-        let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
-        let requests = stream::iter([first]).chain(requests);
-        let outstanding = Arc::new(AtomicU64::new(0));
-        let asked = Arc::clone(&outstanding);
-        let (guard, messages) = until_guard_dropped(requests.map(move |request| {
-            asked.fetch_add(1, Ordering::Relaxed);
-            wire::request(route, &request)
-        }));
-        // openraft polls a stream to its end, and keeps the log open meanwhile. A hung peer must not delay a shutdown.
-        let mut running = self.running.clone();
-        let mut stopped = async move { running.changed().await }.boxed();
-        let answers = tokio::select! {
-            biased;
-            _ = &mut stopped => return Ok(stream::empty().boxed()),
-            opened = self.transport.append(&self.peer, messages) => opened.map_err(|error| failed(&error))?,
-        };
-        let pending_appends =
-            PendingAppends { answers, outstanding, peer: self.peer.node, limit: self.answer_limit };
-        let answers = pending_appends.with_timeout().map(move |answer| {
-            let _held = &guard;
-            decode(answer)
-        });
-        Ok(answers.take_until(stopped).boxed())
-    }
-}
-
 /// A peer's outstanding responses to the log entries sent to it, with a timeout. openraft does not purge entries that
 /// are in flight to a peer. After the timeout openraft may purge them, and later sends the peer a snapshot, which has
 /// no timeout.
@@ -240,8 +238,8 @@ impl PendingAppends {
         let next = |pending_appends: Option<Self>| async move {
             let mut pending_appends = pending_appends?;
             let answer = pending_appends.answer().await?;
-            let goes_on = answer.is_ok();
-            Some((answer, goes_on.then_some(pending_appends)))
+            let is_open = answer.is_ok();
+            Some((answer, is_open.then_some(pending_appends)))
         };
         stream::unfold(Some(self), next).boxed()
     }

@@ -18,7 +18,7 @@ use blixard_core::ports::consensus::{
     Applied, Consensus, LinearizeError, ProposeError, RaftStatus, ReplicatedMachine,
 };
 use blixard_core::ports::members::{Membership as _, MembershipError, StorageUse};
-use blixard_model::LogPosition;
+use blixard_model::{LogPosition, NodeId};
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
 use openraft::raft::WriteResult;
@@ -36,10 +36,12 @@ use crate::machine::Machine;
 use crate::offload::Offload;
 use crate::options::{MAX_COMMAND_BYTES, RaftOptions};
 use crate::status::StatusSource;
-use crate::types::{Cmd, LogId, Peer, TypeConfig, node_id, position};
+use crate::types::{Cmd, LogId, Peer, TypeConfig, position};
 
+mod members;
 mod open;
 mod recover;
+mod serving;
 
 pub use open::OpenError;
 pub use recover::ForceSingleVoterError;
@@ -117,39 +119,6 @@ impl RaftNode {
         Box::pin(open::open(options, machine, move |_: &Path| Ok(disk))).await
     }
 
-    /// Makes this node the only voter after its quorum is permanently lost. No process may have the node open. Blocks.
-    ///
-    /// Applies the whole log to the empty `machine`, including entries that are not known to be committed, because some
-    /// of them may be. `decide` then gets the new term, and returns the recovery commands to append, or none to change
-    /// nothing. Fails if there is no log, this node is not a member, or the log cannot be read or written.
-    pub fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
-        options: &RaftOptions,
-        machine: &dyn ReplicatedMachine,
-        decide: impl FnOnce(u64) -> C,
-    ) -> Result<(), ForceSingleVoterError> {
-        recover::force_single_voter(options, machine, decide)
-    }
-
-    /// Like `force_single_voter`, with the log on `disk`.
-    pub fn force_single_voter_on<C: IntoIterator<Item = Vec<u8>>>(
-        options: &RaftOptions,
-        machine: &dyn ReplicatedMachine,
-        decide: impl FnOnce(u64) -> C,
-        disk: Box<dyn DiskFile>,
-    ) -> Result<(), ForceSingleVoterError> {
-        recover::stand_alone_on(options, machine, decide, move |_| Ok(disk))
-    }
-
-    /// Creates a Raft log in an empty directory, with this node as the only voter, from a checkpoint of the state up to
-    /// the log position `applied`.
-    pub fn create_from_state(
-        options: &RaftOptions,
-        applied: blixard_model::LogPosition,
-        state: &[u8],
-    ) -> Result<(), ForceSingleVoterError> {
-        recover::create_from_state(options, applied, state)
-    }
-
     /// Bootstraps a single-node cluster. Does nothing if the node already belongs to a cluster.
     pub async fn initialize_single(&self) -> Result<(), NodeStopped> {
         self.form().await.map_err(|error| match error {
@@ -167,6 +136,12 @@ impl RaftNode {
         }
     }
 
+    /// Whether the memberships in this node's log apply to it.
+    pub fn is_admitted(&self) -> bool {
+        let last = self.0.raft_statuses.tail.ends().last;
+        last.map_or(0, |last| last.index) >= self.0.admitted_at
+    }
+
     /// Stops the node and waits until its files are closed. Idempotent.
     pub async fn shutdown(&self) {
         if let Err(error) = self.0.raft.try_shutdown().await {
@@ -178,40 +153,16 @@ impl RaftNode {
         }
     }
 
-    pub(crate) fn raft(&self) -> &Raft<TypeConfig, Machine> {
+    fn raft(&self) -> &Raft<TypeConfig, Machine> {
         &self.0.raft
     }
 
-    pub(crate) fn number(&self) -> u64 {
+    fn number(&self) -> u64 {
         *self.0.raft.node_id()
     }
 
-    pub(crate) fn peer(&self) -> &Peer {
-        &self.0.peer
-    }
-
-    pub(crate) fn admitted_at(&self) -> u64 {
-        self.0.admitted_at
-    }
-
-    pub(crate) fn checkpoints(&self) -> &CheckpointStore {
-        &self.0.checkpoints
-    }
-
-    pub(crate) fn status_source(&self) -> StatusSource {
-        self.0.raft_statuses.clone()
-    }
-
-    pub(crate) fn offload(&self) -> &Offload {
-        &self.0.offload
-    }
-
-    pub(crate) fn longest_timeout(&self) -> Duration {
-        self.0.longest_timeout
-    }
-
     /// Measures this node's disk usage. Blocks.
-    pub(crate) fn files(&self) -> std::io::Result<StorageUse> {
+    fn storage_use(&self) -> std::io::Result<StorageUse> {
         let ends = self.0.raft_statuses.tail.ends();
         let entries = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         Ok(StorageUse {
@@ -228,32 +179,8 @@ impl RaftNode {
         })
     }
 
-    pub(crate) fn stopped(&self, fatal: &Fatal<TypeConfig>) -> NodeStopped {
+    fn stopped(&self, fatal: &Fatal<TypeConfig>) -> NodeStopped {
         NodeStopped { reason: self.0.raft_statuses.stop.or(fatal) }
-    }
-
-    async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
-        let size = command.len();
-        if size > MAX_COMMAND_BYTES {
-            return Err(ProposeError::TooLarge { size, limit: MAX_COMMAND_BYTES });
-        }
-        let Some(Ok(outcome)) = self.0.proposals.propose(Cmd(command.into())).await else {
-            // The proposed entry may be in the log, and be applied after a restart.
-            return Err(self.unanswered().await);
-        };
-        match outcome {
-            Ok(written) => Ok(Applied { position: position(written.log_id), outcome: written.response.0 }),
-            Err(ClientWriteError::ForwardToLeader(to)) => {
-                Err(ProposeError::NotLeader { leader: to.leader_id.map(node_id) })
-            }
-            // The last two of these errors cannot result from the requests made here. `OutcomeUnknown` is always a safe
-            // answer.
-            Err(
-                ClientWriteError::LogEntryDiscarded(_)
-                | ClientWriteError::ChangeMembershipError(_)
-                | ClientWriteError::PreconditionFailed(_),
-            ) => Err(ProposeError::OutcomeUnknown),
-        }
     }
 
     /// Finds out why a proposal was dropped. A stopping node drops proposals shortly before it publishes the reason.
@@ -275,7 +202,7 @@ impl RaftNode {
         let linearizer = match raft.get_read_linearizer(how).await {
             Ok(linearizer) => linearizer,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-                return Err(LinearizeError::NotLeader { leader: to.leader_id.map(node_id) });
+                return Err(LinearizeError::NotLeader { leader: to.leader_id.map(NodeId) });
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 return Err(LinearizeError::NoQuorum);
@@ -290,7 +217,27 @@ impl RaftNode {
 #[async_trait]
 impl Consensus for RaftNode {
     async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
-        self.write(command).await
+        let size = command.len();
+        if size > MAX_COMMAND_BYTES {
+            return Err(ProposeError::TooLarge { size, limit: MAX_COMMAND_BYTES });
+        }
+        let Some(Ok(outcome)) = self.0.proposals.propose(Cmd(command.into())).await else {
+            // The proposed entry may be in the log, and be applied after a restart.
+            return Err(self.unanswered().await);
+        };
+        match outcome {
+            Ok(written) => Ok(Applied { position: position(written.log_id), outcome: written.response.0 }),
+            Err(ClientWriteError::ForwardToLeader(to)) => {
+                Err(ProposeError::NotLeader { leader: to.leader_id.map(NodeId) })
+            }
+            // The last two of these errors cannot result from the requests made here. `OutcomeUnknown` is always a safe
+            // answer.
+            Err(
+                ClientWriteError::LogEntryDiscarded(_)
+                | ClientWriteError::ChangeMembershipError(_)
+                | ClientWriteError::PreconditionFailed(_),
+            ) => Err(ProposeError::OutcomeUnknown),
+        }
     }
 
     async fn linearize(&self) -> Result<LogPosition, LinearizeError> {

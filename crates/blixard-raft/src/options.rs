@@ -90,7 +90,7 @@ impl RaftOptions {
             election_timeout_min: millis(self.elections.timeout_min),
             election_timeout_max: millis(self.elections.timeout_max),
             heartbeat_interval: millis(self.elections.heartbeat),
-            // The `admission` module turns elections on.
+            // `campaign_once_admitted` turns elections on.
             enable_elect: self.admitted_at == 0,
             // Short election timeouts need pre-vote, or a node that returns from a partition would depose the leader.
             enable_pre_vote: Some(true),

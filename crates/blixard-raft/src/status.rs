@@ -8,6 +8,7 @@ use std::sync::Arc;
 use blixard_core::ports::changes::{ChangeNotifier, Changes};
 use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Change, Member, MemberRole};
+use blixard_model::NodeId;
 use futures_util::stream::{self, BoxStream};
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::log::Tail;
 use crate::stop::StopCause;
-use crate::types::{StoredMembership, TypeConfig, node_id, position};
+use crate::types::{StoredMembership, TypeConfig, position};
 
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;
 
@@ -69,16 +70,13 @@ impl StatusSource {
 
     /// Streams the current status and every change. Ends after the status that reports a stop.
     pub(crate) fn stream(self) -> BoxStream<'static, RaftStatus> {
-        let steps = stream::unfold((self, Step::First), |(mut this, step)| async move {
-            let before = match step {
-                Step::First => None,
-                Step::After(raft_status) if raft_status.stopped.is_some() => return None,
-                Step::After(raft_status) => Some(raft_status),
-            };
-            let next = this.next(before.as_ref()).await?;
-            Some((next.clone(), (this, Step::After(next))))
-        });
-        Box::pin(steps)
+        Box::pin(stream::unfold((self, None::<RaftStatus>), |(mut source, before)| async move {
+            if before.as_ref().is_some_and(|before| before.stopped.is_some()) {
+                return None;
+            }
+            let next = source.next(before.as_ref()).await?;
+            Some((next.clone(), (source, Some(next))))
+        }))
     }
 
     /// Waits until the node's Raft status differs from `before`.
@@ -120,7 +118,7 @@ impl StatusSource {
             if votes { MemberRole::Voter } else { MemberRole::Learner }
         };
         let member = |(node, peer): (&u64, &crate::types::Peer)| Member {
-            node: node_id(*node),
+            node: NodeId(*node),
             name: peer.name.clone(),
             address: peer.address.clone(),
             role: role(*node),
@@ -133,21 +131,16 @@ impl StatusSource {
     fn raft_status(&self, metrics: &Metrics) -> RaftStatus {
         let joint = metrics.membership_config.get_joint_config().len() > 1;
         RaftStatus {
-            node: node_id(metrics.id),
+            node: NodeId(metrics.id),
             term: metrics.current_term,
-            leader: metrics.current_leader.map(node_id),
+            leader: metrics.current_leader.map(NodeId),
             last_log: self.tail.ends().last.map(position),
             applied: metrics.last_applied.map(position),
             snapshot: metrics.snapshot.map(position),
-            voters: metrics.membership_config.voter_ids().map(node_id).collect(),
+            voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
             members: self.members(metrics),
             change: if joint { Change::UnderWay } else { Change::Settled },
             stopped: metrics.running_state.as_ref().err().map(|fatal| self.stop.or(fatal)),
         }
     }
-}
-
-enum Step {
-    First,
-    After(RaftStatus),
 }

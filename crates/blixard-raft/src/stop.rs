@@ -12,26 +12,17 @@ use blixard_model::chain;
 pub(crate) struct StopCause(Arc<OnceLock<String>>);
 
 impl StopCause {
-    /// Records and logs a fatal error of the Raft node, unless an earlier one is recorded.
-    fn set(&self, error: &(dyn std::error::Error + 'static)) {
+    /// Records and logs a fatal error unless an earlier one is recorded, and converts it for openraft.
+    pub(crate) fn fail(&self, error: &(dyn std::error::Error + 'static)) -> io::Error {
         let reason = chain(error);
         if self.0.set(reason.clone()).is_ok() {
             tracing::error!(%reason, "stopping the Raft node after a fatal error");
         }
-    }
-
-    /// Records a fatal error of the Raft node, and converts it for openraft.
-    pub(crate) fn fail(&self, error: &(dyn std::error::Error + 'static)) -> io::Error {
-        self.set(error);
-        io::Error::other(chain(error))
-    }
-
-    pub(crate) fn get(&self) -> Option<&str> {
-        self.0.get().map(String::as_str)
+        io::Error::other(reason)
     }
 
     /// The Raft node's recorded fatal error, or else `fallback`.
     pub(crate) fn or(&self, fallback: &dyn std::fmt::Display) -> String {
-        self.get().map_or_else(|| fallback.to_string(), str::to_owned)
+        self.0.get().map_or_else(|| fallback.to_string(), String::clone)
     }
 }

@@ -11,7 +11,7 @@ use blixard_core::ports::consensus::{Consensus, RaftStatus};
 
 use crate::RaftNode;
 
-pub(crate) use cluster::{Cluster, Killed, voters};
+pub(crate) use cluster::{ALL, Cluster, Killed, voters};
 pub(crate) use disk::{Disk, Keep};
 pub(crate) use files::{Files, Full};
 pub(crate) use machine::Recorder;

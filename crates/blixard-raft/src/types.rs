@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use blixard_model::{LogPosition, NodeId};
+use blixard_model::LogPosition;
 use bytes::Bytes;
 use openraft::alias;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -61,8 +61,4 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 
 pub(crate) fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
-}
-
-pub(crate) fn node_id(id: u64) -> NodeId {
-    NodeId(id)
 }

@@ -12,6 +12,7 @@
 //! A request for another node is rejected before its body is read, because an address may have been reassigned.
 
 use blixard_core::ports::peer::PeerRefusal;
+use blixard_model::NodeId;
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
 use openraft::raft::{
@@ -19,7 +20,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use crate::types::{Cmd, Entry, LogId, TypeConfig, Vote, log_id, node_id};
+use crate::types::{Cmd, Entry, LogId, TypeConfig, Vote, log_id};
 
 /// The only Raft message version that this binary sends and reads.
 const VERSION: u8 = 1;
@@ -91,21 +92,13 @@ pub(crate) fn request(route: Route, message: &impl Message) -> Result<Bytes, Bad
 
 /// Decodes a Raft request, which must be addressed to the node `this`.
 pub(crate) fn read_request<M: Message>(this: u64, mut bytes: Bytes) -> Result<M, PeerRefusal> {
-    let message = read_route(this, &mut bytes)
-        .and_then(|_| Ok(M::get(&mut bytes)?))
-        .and_then(|message| Ok(at_end(&bytes, message)?))?;
-    Ok(message)
-}
-
-fn read_route(this: u64, bytes: &mut Bytes) -> Result<Route, PeerRefusal> {
-    version(bytes)?;
+    version(&mut bytes)?;
     let mut word = || bytes.try_get_u64().map_err(BadMessage::from);
     let route = Route { from: word()?, to: word()? };
-    if route.to == this {
-        Ok(route)
-    } else {
-        Err(PeerRefusal::NotThisNode { this: node_id(this), meant: node_id(route.to) })
+    if route.to != this {
+        return Err(PeerRefusal::NotThisNode { this: NodeId(this), meant: NodeId(route.to) });
     }
+    Ok(read_body(bytes)?)
 }
 
 /// Encodes a Raft response for the network.
@@ -119,8 +112,7 @@ pub(crate) fn answer(message: &impl Message) -> Result<Bytes, BadMessage> {
 /// Decodes a Raft response from the network.
 pub(crate) fn read_answer<M: Message>(mut bytes: Bytes) -> Result<M, BadMessage> {
     version(&mut bytes)?;
-    let message = M::get(&mut bytes)?;
-    at_end(&bytes, message)
+    read_body(bytes)
 }
 
 fn version(bytes: &mut Bytes) -> Result<(), BadMessage> {
@@ -130,7 +122,8 @@ fn version(bytes: &mut Bytes) -> Result<(), BadMessage> {
     }
 }
 
-fn at_end<M>(bytes: &Bytes, message: M) -> Result<M, BadMessage> {
+fn read_body<M: Message>(mut bytes: Bytes) -> Result<M, BadMessage> {
+    let message = M::get(&mut bytes)?;
     if bytes.is_empty() { Ok(message) } else { Err(BadMessage::Trailing { left: bytes.len() }) }
 }
 
@@ -194,8 +187,10 @@ impl Message for AppendEntriesRequest<TypeConfig> {
         let first = bytes.try_get_u64()?;
         let count = u64::from(bytes.try_get_u32()?);
         let follows = prev_log_id.map_or(Some(0), |before| before.index.checked_add(1));
-        let end = first.checked_add(count).filter(|_| count == 0 || follows == Some(first));
-        let end = end.ok_or(BadMessage::Follows { first, before: prev_log_id.map(|id| id.index) })?;
+        let end = match first.checked_add(count) {
+            Some(end) if count == 0 || follows == Some(first) => end,
+            _ => return Err(BadMessage::Follows { first, before: prev_log_id.map(|id| id.index) }),
+        };
         // Do not preallocate, because the entry count comes from the network and is untrusted.
         let mut entries = Vec::new();
         for index in first..end {

@@ -34,22 +34,18 @@ pub(crate) struct CheckpointBody {
 enum Origin {
     /// A checkpoint in this node's checkpoint directory. `unreadable` is notified if the file cannot be read.
     Store { unreadable: Arc<Notify> },
-    /// A snapshot received from a peer.
-    Peer { _removed: Received },
+    /// A snapshot received from a peer, which is deleted on drop.
+    Peer,
 }
 
-/// A snapshot file received from a peer, which is deleted on drop.
-#[derive(Debug)]
-struct Received(SharedFiles, PathBuf);
-
-impl Drop for Received {
+impl Drop for CheckpointBody {
     fn drop(&mut self) {
-        let Self(files, path) = self;
-        match files.remove(path) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // If the snapshot file cannot be removed now, the daemon's next start removes it.
-            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot remove a received snapshot"),
+        // If the snapshot file cannot be removed now, the daemon's next start removes it.
+        if matches!(self.origin, Origin::Peer)
+            && let Err(error) = self.files.remove(&self.path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a received snapshot");
         }
     }
 }
@@ -66,8 +62,7 @@ impl CheckpointBody {
 
     /// Creates the handle of a temporary file for a snapshot that is being received from a peer.
     pub(super) fn received(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
-        let received = Received(Arc::clone(&files), path.clone());
-        Self { files, offload, path, origin: Origin::Peer { _removed: received } }
+        Self { files, offload, path, origin: Origin::Peer }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -82,7 +77,7 @@ impl CheckpointBody {
     fn load(&self) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
         let (files, path) = (self.files.as_ref(), &self.path);
         match &self.origin {
-            Origin::Peer { .. } => snapshot::read(files, path),
+            Origin::Peer => snapshot::read(files, path),
             Origin::Store { unreadable } => file::read(files, path).inspect_err(|error| {
                 if !error.is_gone() {
                     unreadable.notify_one();

@@ -11,33 +11,17 @@ use crate::database::DatabaseError;
 pub enum CheckpointError {
     /// The checkpoint directory cannot be created, listed or synced.
     #[error("cannot use the checkpoint directory {}", path.display())]
-    Directory {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Directory { path: PathBuf, source: io::Error },
     #[error("cannot write the checkpoint {}", path.display())]
-    Write {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// Writing the checkpoint would leave too little space for the log.
     #[error("the checkpoint {} needs {needed} bytes, but only {free} bytes are free", path.display())]
     DiskFull { path: PathBuf, needed: u64, free: u64 },
     #[error("cannot read the checkpoint {}", path.display())]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The checkpoint's database is corrupt or inaccessible.
     #[error("cannot use the checkpoint {}", path.display())]
-    Database {
-        path: PathBuf,
-        #[source]
-        source: DatabaseError,
-    },
+    Database { path: PathBuf, source: DatabaseError },
     #[error("the file {} is not a checkpoint", path.display())]
     Foreign { path: PathBuf },
     #[error("the checkpoint {} has format version {found}, this program reads {VERSION}", path.display())]
@@ -49,11 +33,7 @@ pub enum CheckpointError {
     Checksum { path: PathBuf },
     /// The checkpoint's checksum matches, but its header cannot be parsed.
     #[error("cannot parse the header of the checkpoint {}", path.display())]
-    Header {
-        path: PathBuf,
-        #[source]
-        source: serde_json::Error,
-    },
+    Header { path: PathBuf, source: serde_json::Error },
 }
 
 impl CheckpointError {

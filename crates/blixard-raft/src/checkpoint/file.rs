@@ -45,7 +45,7 @@ pub(super) fn write(
     state: &[u8],
 ) -> Result<(), CheckpointError> {
     let failed = |source| CheckpointError::Write { path: path.to_owned(), source };
-    let header = json::encode_header(meta).map_err(|e| failed(e.into()))?;
+    let header = json::encode_header(meta).map_err(|error| failed(error.into()))?;
     let directory = path.parent().unwrap_or(Path::new("."));
     let temporary = path.with_extension(TEMPORARY);
     let write = || {

@@ -48,7 +48,8 @@ pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
     let header = json::encode_header(meta)?;
     let header_length = u32::try_from(header.len()).map_err(io::Error::other)?;
     let lengths = Lengths { header: header_length, state: state.len() as u64 }.encode();
-    Ok([lengths.as_slice(), &digest(&lengths, &header, state), &header].concat())
+    let digest = Hasher::default().chain(lengths.as_slice()).chain(&header).chain(state).finish().0;
+    Ok([lengths.as_slice(), &digest, &header].concat())
 }
 
 /// Reads and verifies a snapshot.
@@ -63,12 +64,12 @@ pub(super) fn check(files: &dyn Files, path: &Path) -> Result<SnapshotMeta, Chec
     scan(files, path, |_| {})
 }
 
-/// Reads a snapshot and passes the replicated state in it to the callback `give` in chunks. The chunks are valid only
+/// Reads a snapshot and passes the replicated state in it to `sink` in chunks. The chunks are valid only
 /// if this succeeds.
 fn scan(
     files: &dyn Files,
     path: &Path,
-    mut give: impl FnMut(&[u8]),
+    mut sink: impl FnMut(&[u8]),
 ) -> Result<SnapshotMeta, CheckpointError> {
     let failed = |source| CheckpointError::Read { path: path.to_owned(), source };
     let mut file = files.open(path).map_err(failed)?;
@@ -88,7 +89,7 @@ fn scan(
         let chunk = buffer.get_mut(..length).unwrap_or_default();
         file.read_exact(chunk).map_err(failed)?;
         digest.update(chunk);
-        give(chunk);
+        sink(chunk);
         left -= length as u64;
     }
     if digest.finish().0 != stated {
@@ -102,8 +103,8 @@ fn check_prefix(path: &Path, start: &[u8], found: u64) -> Result<Lengths, Checkp
     let path = path.to_owned();
     let Some((lengths, version)) = prefix(start) else {
         let expected = Lengths::PREFIX as u64;
-        let ours = MAGIC.iter().zip(start).all(|(magic, byte)| magic == byte);
-        return Err(if ours {
+        let has_magic = MAGIC.iter().zip(start).all(|(magic, byte)| magic == byte);
+        return Err(if has_magic {
             CheckpointError::Torn { path, expected, found }
         } else {
             CheckpointError::Foreign { path }
@@ -124,8 +125,4 @@ fn prefix(bytes: &[u8]) -> Option<(Lengths, u8)> {
     let (state, _) = rest.split_first_chunk::<8>()?;
     let lengths = Lengths { header: u32::from_be_bytes(*header), state: u64::from_be_bytes(*state) };
     (*magic == MAGIC).then_some((lengths, version))
-}
-
-fn digest(lengths: &[u8], header: &[u8], state: &[u8]) -> [u8; DIGEST_BYTES] {
-    Hasher::default().chain(lengths).chain(header).chain(state).finish().0
 }

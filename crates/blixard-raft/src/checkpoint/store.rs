@@ -10,12 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use blixard_core::ports::peer::{PeerRefusal, ReceivedMessages};
+use futures_util::StreamExt as _;
 use openraft::storage::Snapshot;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::body::CheckpointBody;
-use super::{CheckpointError, file};
+use super::body::{CheckpointBody, on_disk};
+use super::{CheckpointError, file, snapshot};
 use crate::files::{Files, SharedFiles};
 use crate::offload::Offload;
 use crate::types::SnapshotMeta;
@@ -61,21 +63,19 @@ impl CheckpointStore {
     ) -> Result<(Self, Option<Loaded>), CheckpointError> {
         let failed = |source| CheckpointError::Directory { path: directory.to_owned(), source };
         files.make_directory(directory).map_err(failed)?;
-        let mut whole = sorted_files(files.as_ref(), directory).map_err(failed)?;
-        let loaded = match whole.pop() {
-            None => None,
-            Some(path) => Some((file::read(files.as_ref(), &path)?, path)),
-        };
+        let mut complete = sorted_files(files.as_ref(), directory).map_err(failed)?;
+        let newest = complete.pop();
+        let loaded = newest.as_ref().map(|path| file::read(files.as_ref(), path)).transpose()?;
         if loaded.is_some() {
             // Sync the directory, because a killed process may not have synced the checkpoint's rename, and the Raft
             // log will be purged based on this checkpoint.
             files.sync_directory(directory).map_err(failed)?;
         }
-        for older in whole {
+        for older in complete {
             files.remove(&older).map_err(failed)?;
         }
         let current =
-            loaded.as_ref().map(|((meta, _), path)| Current { meta: meta.clone(), path: path.clone() });
+            loaded.as_ref().zip(newest).map(|((meta, _), path)| Current { meta: meta.clone(), path });
         let store = Self {
             files,
             offload,
@@ -85,13 +85,13 @@ impl CheckpointStore {
             received: AtomicU64::new(0),
             unreadable: Arc::default(),
         };
-        Ok((store, loaded.map(|(checkpoint, _)| checkpoint)))
+        Ok((store, loaded))
     }
 
     /// Writes a checkpoint durably, makes it current, and removes the previous one. Does nothing if the current one
     /// covers at least as much. Blocks on disk I/O.
     pub(crate) fn save(&self, meta: SnapshotMeta, state: &[u8]) -> Result<CurrentSnapshot, CheckpointError> {
-        let _one_at_a_time = self.begin_writing();
+        let _one_at_a_time = self.writing.lock();
         let is_sufficient = |current: &CurrentSnapshot| match current.meta.last_log_id.cmp(&meta.last_log_id)
         {
             cmp::Ordering::Greater => true,
@@ -117,24 +117,47 @@ impl CheckpointStore {
         self.save(meta, state)
     }
 
-    /// Allocates a temporary file for a received snapshot. After a crash, the next start removes it.
-    pub(super) fn incoming_file(&self) -> CheckpointBody {
+    /// Receives a snapshot into a temporary file, syncs it, and verifies it. Only one chunk is in memory at a time.
+    ///
+    /// An incomplete or corrupt snapshot is rejected and removed. After a crash, the next start removes the file.
+    pub(crate) async fn receive(
+        &self,
+        mut chunks: ReceivedMessages,
+    ) -> Result<(SnapshotMeta, CheckpointBody), PeerRefusal> {
+        let refused = |error: io::Error| {
+            tracing::warn!(%error, "cannot store a received snapshot");
+            PeerRefusal::Snapshot { reason: error.to_string() }
+        };
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("received-{number}.{}", file::TEMPORARY));
-        CheckpointBody::received(Arc::clone(&self.files), self.offload.clone(), path)
+        let body = CheckpointBody::received(Arc::clone(&self.files), self.offload.clone(), path.clone());
+        let files = Arc::clone(&self.files);
+        let mut file = on_disk(&self.offload, move || files.create(&path)).await.map_err(refused)?;
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk?;
+            let write = move || file.write_all(&chunk).map(|()| file);
+            file = on_disk(&self.offload, write).await.map_err(refused)?;
+        }
+        let files = Arc::clone(&self.files);
+        let path = body.path().to_owned();
+        let checked = on_disk(&self.offload, move || {
+            file.sync()?;
+            drop(file);
+            // Check the free space now. The checkpoint made from this snapshot needs the snapshot's size plus some
+            // overhead, and failing to write it stops the node.
+            let room = file::check_free_space(files.as_ref(), &path, file::OVERHEAD_BYTES);
+            Ok(room.and_then(|()| snapshot::check(files.as_ref(), &path)))
+        });
+        let meta = checked.await.map_err(refused)?.map_err(|error| {
+            tracing::warn!(%error, "rejected a received snapshot");
+            PeerRefusal::Snapshot { reason: error.to_string() }
+        })?;
+        Ok((meta, body))
     }
 
     /// Returns a signal that is notified when the current checkpoint is needed but cannot be read.
     pub(crate) fn unreadable(&self) -> Arc<Notify> {
         Arc::clone(&self.unreadable)
-    }
-
-    pub(super) fn files(&self) -> SharedFiles {
-        Arc::clone(&self.files)
-    }
-
-    pub(super) fn offload(&self) -> &Offload {
-        &self.offload
     }
 
     /// Total size of the checkpoint files in bytes, including temporary ones.
@@ -153,7 +176,7 @@ impl CheckpointStore {
 
     fn replace(&self, saved: Current) -> CurrentSnapshot {
         let snapshot = self.snapshot(&saved);
-        let before = self.lock().replace(saved);
+        let before = self.current.lock().replace(saved);
         if let Some(before) = before
             && before.path != snapshot.snapshot.path()
             && let Err(error) = self.files.remove(&before.path)
@@ -166,7 +189,7 @@ impl CheckpointStore {
 
     /// The newest checkpoint.
     pub(crate) fn current(&self) -> Option<CurrentSnapshot> {
-        self.lock().as_ref().map(|current| self.snapshot(current))
+        self.current.lock().as_ref().map(|current| self.snapshot(current))
     }
 
     /// The snapshot to return to openraft when no new checkpoint could be written: the current checkpoint, or an empty
@@ -182,28 +205,20 @@ impl CheckpointStore {
             CheckpointBody::stored(Arc::clone(&self.files), self.offload.clone(), path, self.unreadable());
         Snapshot { meta: current.meta.clone(), snapshot: body }
     }
-
-    fn begin_writing(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Current>> {
-        self.current.lock()
-    }
 }
 
 /// The checkpoints in a directory, oldest first. Removes temporary files and ignores unrelated ones.
 fn sorted_files(files: &dyn Files, directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut whole = Vec::new();
+    let mut complete = Vec::new();
     for path in files.list(directory)? {
         match path.extension().and_then(|extension| extension.to_str()) {
-            Some(EXTENSION) => whole.push(path),
+            Some(EXTENSION) => complete.push(path),
             Some(file::TEMPORARY) => files.remove(&path)?,
             _ => {}
         }
     }
-    whole.sort();
-    Ok(whole)
+    complete.sort();
+    Ok(complete)
 }
 
 /// A checkpoint's file name, which sorts by Raft term and index.

@@ -145,11 +145,11 @@ fn current_does_not_block_during_write() {
     let (store, _) =
         CheckpointStore::open(Arc::new(files.clone()), Offload::Threads, directory.path()).unwrap();
     store.save(meta(2, 9), b"older").unwrap();
-    let (store, (said, heard)) = (Arc::new(store), mpsc::channel());
+    let (store, (sender, receiver)) = (Arc::new(store), mpsc::channel());
     let asked = Arc::clone(&store);
     files.at_the_next_sync(move || {
-        thread::spawn(move || said.send(asked.current().map(|current| current.meta)));
-        let known = heard.recv_timeout(Duration::from_secs(10)).expect("`current` blocked on the disk");
+        thread::spawn(move || sender.send(asked.current().map(|current| current.meta)));
+        let known = receiver.recv_timeout(Duration::from_secs(10)).expect("`current` blocked on the disk");
         assert_eq!(known, Some(meta(2, 9)));
     });
 

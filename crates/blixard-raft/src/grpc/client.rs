@@ -3,7 +3,7 @@
 //! The gRPC status codes that the peer's [`service`](super::service) returns mean that the peer rejected the request.
 //! All other codes mean a connection error.
 
-use std::error::Error as _;
+use std::error::Error;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -64,13 +64,7 @@ impl Stream for Messages {
 
 /// Records whether the peer was reached, for the reconnection backoff, and converts the gRPC error.
 fn record_result<T>(link: &PeerLink, answer: Result<T, Status>) -> Result<T, PeerError> {
-    match answer {
-        Ok(answer) => {
-            link.worked();
-            Ok(answer)
-        }
-        Err(status) => Err(failed(link, &status)),
-    }
+    answer.inspect(|_| link.worked()).map_err(|status| failed(link, &status))
 }
 
 fn failed(link: &PeerLink, status: &Status) -> PeerError {
@@ -81,7 +75,7 @@ fn failed(link: &PeerLink, status: &Status) -> PeerError {
     }
     let reason = reason(status);
     link.failed(&reason);
-    if never_connected(status) {
+    if causes(status).any(<dyn Error>::is::<ConnectError>) {
         PeerError::Unreachable { node, reason }
     } else {
         PeerError::Broken { node, reason }
@@ -89,51 +83,34 @@ fn failed(link: &PeerLink, status: &Status) -> PeerError {
 }
 
 fn is_refusal(code: Code) -> bool {
-    match code {
+    matches!(
+        code,
         Code::InvalidArgument
-        | Code::FailedPrecondition
-        | Code::DataLoss
-        | Code::Aborted
-        // These status codes come from middleware, or from a peer without this service.
-        | Code::PermissionDenied
-        | Code::Unauthenticated
-        | Code::Unimplemented
-        | Code::ResourceExhausted
-        | Code::OutOfRange => true,
-        Code::Ok
-        | Code::Cancelled
-        | Code::Unknown
-        | Code::DeadlineExceeded
-        | Code::NotFound
-        | Code::AlreadyExists
-        | Code::Internal
-        | Code::Unavailable => false,
-    }
+            | Code::FailedPrecondition
+            | Code::DataLoss
+            | Code::Aborted
+            // These status codes come from middleware, or from a peer without this service.
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::Unimplemented
+            | Code::ResourceExhausted
+            | Code::OutOfRange
+    )
 }
 
 /// Formats a gRPC status and its causes as one line.
 fn reason(status: &Status) -> String {
     let mut text = status.message().to_owned();
-    let mut next = status.source();
-    while let Some(cause) = next {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
+    for cause in causes(status).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
         }
-        next = cause.source();
     }
     text
 }
 
-fn never_connected(status: &Status) -> bool {
-    let mut next = status.source();
-    while let Some(cause) = next {
-        if cause.is::<ConnectError>() {
-            return true;
-        }
-        next = cause.source();
-    }
-    false
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |&cause| cause.source())
 }
 
 impl PeerTransport for GrpcPeers {

@@ -64,7 +64,9 @@ fn gone(reason: impl Into<String>) -> SenderGone {
 
 /// The messages of a stream of Raft log entries. tonic reports a reset stream as a normal end, which is harmless here.
 fn appended(messages: Streaming<PeerMessage>) -> ReceivedMessages {
-    messages.map(|message| message.map(|m| m.content).map_err(|status| gone(status.message()))).boxed()
+    messages
+        .map(|message| message.map(|message| message.content).map_err(|status| gone(status.message())))
+        .boxed()
 }
 
 /// The chunks of a Raft snapshot from a peer. A stream that ends without the end marker is an error.

@@ -7,6 +7,8 @@ use std::fmt::Debug;
 use std::ops::Range;
 
 use crate::database::DatabaseError;
+use crate::record::{self, BadRecord};
+use crate::types::{Entry, LogId, Vote};
 
 /// One change to the stored Raft log. The changes of a batch are applied in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,17 +23,33 @@ pub(crate) enum Write {
     Note { slot: Slot, record: Vec<u8> },
 }
 
-/// The kinds of metadata records that are stored with the Raft log.
+impl Write {
+    pub(super) fn entry(entry: &Entry) -> Result<Self, BadRecord> {
+        Ok(Self::Put { index: entry.log_id.index, record: record::encode_entry(entry)? })
+    }
+
+    pub(super) fn vote(vote: &Vote) -> Self {
+        Self::Note { slot: Slot::Vote, record: record::encode_vote(Slot::Vote.key(), vote) }
+    }
+
+    /// Records the last purged entry, and removes it and all earlier ones.
+    pub(super) fn purge(upto: LogId) -> [Self; 2] {
+        let record = record::encode_log_id(Slot::Purged.key(), &upto);
+        [Self::Note { slot: Slot::Purged, record }, Self::PurgeTo(upto.index)]
+    }
+}
+
+/// The kinds of metadata records that are stored with the Raft log. The numbers identify them on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Slot {
     /// The ID of the node that owns the Raft log.
-    Node,
+    Node = 0,
     /// The last vote that this node cast or accepted in a Raft election.
-    Vote,
+    Vote = 1,
     /// The last Raft log entry known to be committed.
-    Committed,
+    Committed = 2,
     /// The last Raft log entry that compaction removed.
-    Purged,
+    Purged = 3,
 }
 
 impl Slot {
@@ -46,16 +64,6 @@ impl Slot {
             Self::Vote => "vote",
             Self::Committed => "committed",
             Self::Purged => "purged",
-        }
-    }
-
-    /// The number that identifies this kind of metadata record on disk.
-    pub(crate) const fn number(self) -> u8 {
-        match self {
-            Self::Node => 0,
-            Self::Vote => 1,
-            Self::Committed => 2,
-            Self::Purged => 3,
         }
     }
 }

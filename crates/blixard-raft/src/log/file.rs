@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::engine::{EngineError, LogEngine, Slot, Write};
 use super::table::{Change, LogTable, NOTES, key_of};
@@ -85,10 +85,6 @@ impl LogFile {
         }
         Ok(Self { wal: wal.into(), recent: Mutex::new(recent), table })
     }
-
-    fn recent(&self) -> MutexGuard<'_, Records> {
-        self.recent.lock()
-    }
 }
 
 impl LogEngine for LogFile {
@@ -96,14 +92,14 @@ impl LogEngine for LogFile {
         let mut wal = self.wal.lock().map_err(|_| EngineError::Panicked)?;
         if let Some(frame) = frame_of(writes).filter(|frame| wal.fits(frame)) {
             wal.append(&frame).map_err(|error| EngineError::Write(error.into()))?;
-            return decode_frame(&mut self.recent(), frame.into()).map_err(EngineError::Write);
+            return decode_frame(&mut self.recent.lock(), frame.into()).map_err(EngineError::Write);
         }
-        let recent = self.recent().clone();
+        let recent = self.recent.lock().clone();
         let taken_over = recent.iter().map(|(key, record)| Change::Keep(*key, record));
         let all: Vec<_> = taken_over.chain(writes.iter().map(Change::from)).collect();
         self.table.commit(&all)?;
         wal.begin_lap();
-        self.recent().clear();
+        self.recent.lock().clear();
         Ok(())
     }
 
@@ -112,14 +108,14 @@ impl LogEngine for LogFile {
         let range = range.start.min(end)..end;
         // Read the write-ahead ring first. Records that leave it meanwhile are then found in the database table.
         let copy = |(index, record): (&u64, &Bytes)| (*index, record.to_vec());
-        let recent: Vec<_> = self.recent().range(range.clone()).take(limit).map(copy).collect();
+        let recent: Vec<_> = self.recent.lock().range(range.clone()).take(limit).map(copy).collect();
         let mut found = BTreeMap::from_iter(self.table.read(range, limit)?);
         found.extend(recent);
         Ok(found.into_iter().take(limit).collect())
     }
 
     fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
-        let recent = self.recent().get(&key_of(slot)).map(|record| record.to_vec());
+        let recent = self.recent.lock().get(&key_of(slot)).map(|record| record.to_vec());
         if recent.is_some() { Ok(recent) } else { self.table.note(slot) }
     }
 }

@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
-use super::engine::{LogEngine as _, Slot, Write};
+use super::engine::{LogEngine as _, Write};
 use super::file::{LogFile, WAL_SECTORS};
 use crate::disk::{DiskFile, RealFile};
-use crate::record;
 use crate::types::Vote;
 
 /// The raw records of a Raft log, by index. `None` if the log is unreadable.
@@ -20,6 +19,5 @@ pub fn entries_of(file: &Path) -> Option<Vec<(u64, Vec<u8>)>> {
 
 /// Erases the vote stored in a Raft log, so that tests can inject this fault.
 pub fn forget_the_vote(disk: Box<dyn DiskFile>) -> Option<()> {
-    let record = record::encode_vote(Slot::Vote.key(), &Vote::new(0, 0));
-    LogFile::open(disk, WAL_SECTORS).ok()?.commit(&[Write::Note { slot: Slot::Vote, record }]).ok()
+    LogFile::open(disk, WAL_SECTORS).ok()?.commit(&[Write::vote(&Vote::new(0, 0))]).ok()
 }

@@ -35,18 +35,10 @@ pub enum LogOpenError {
     Engine(#[from] EngineError),
     /// A Raft log entry is corrupt.
     #[error("cannot read log entry {index}")]
-    BadEntry {
-        index: u64,
-        #[source]
-        source: BadRecord,
-    },
+    BadEntry { index: u64, source: BadRecord },
     /// A metadata record of the Raft log is corrupt.
     #[error("cannot read the Raft log's `{slot}` record")]
-    BadNote {
-        slot: &'static str,
-        #[source]
-        source: BadRecord,
-    },
+    BadNote { slot: &'static str, source: BadRecord },
     #[error("log entry {expected} is missing; the next entry is {found}")]
     Hole { expected: u64, found: u64 },
     #[error("the log belongs to node {found}, not to node {expected}")]
@@ -65,11 +57,20 @@ impl LogOpenError {
     }
 }
 
+/// Why entries cannot be appended to the Raft log of a stopped node.
+#[derive(Debug, thiserror::Error)]
+pub enum ExtendError {
+    #[error("cannot encode a Raft log entry")]
+    Record(#[from] BadRecord),
+    #[error("the storage engine of the Raft log failed")]
+    Engine(#[from] EngineError),
+}
+
 /// A Raft log that was read from disk and verified completely.
 #[derive(Debug)]
 pub(crate) struct FoundLog {
-    pub(super) engine: Arc<dyn LogEngine>,
-    pub(super) ends: Ends,
+    pub(crate) engine: Arc<dyn LogEngine>,
+    pub(crate) ends: Ends,
 }
 
 impl FoundLog {
@@ -80,12 +81,33 @@ impl FoundLog {
         Ok(Self { engine, ends })
     }
 
-    pub(crate) fn engine(&self) -> Arc<dyn LogEngine> {
-        Arc::clone(&self.engine)
+    /// Reads the Raft log entries that follow `after`.
+    pub(crate) fn entries_after(&self, after: Option<LogId>) -> Result<Vec<Entry>, LogOpenError> {
+        let from = after.map_or(0, |id| id.index + 1);
+        let records = self.engine.read(from..u64::MAX, usize::MAX)?;
+        let decoded = records.into_iter().map(|(index, bytes)| {
+            record::decode_entry(index, &bytes).map_err(|source| LogOpenError::BadEntry { index, source })
+        });
+        decoded.collect()
     }
 
-    pub(crate) fn purged(&self) -> Option<LogId> {
-        self.ends.purged
+    /// Writes a vote and entries atomically and durably. The entries follow `base`. If the log ends before `base`,
+    /// because a checkpoint covers more, it is purged up to `base`.
+    pub(crate) fn extend(
+        &self,
+        base: Option<LogId>,
+        vote: &Vote,
+        entries: &[Entry],
+    ) -> Result<(), ExtendError> {
+        let mut writes = Vec::new();
+        if let Some(base) = base.filter(|base| self.ends.last.is_none_or(|last| last.index < base.index)) {
+            writes.extend(Write::purge(base));
+        }
+        writes.push(Write::vote(vote));
+        for entry in entries {
+            writes.push(Write::entry(entry)?);
+        }
+        Ok(self.engine.commit(&writes)?)
     }
 }
 
@@ -202,14 +224,14 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
 
 impl LogReader {
     /// The Raft log entries in the range. Stops early once about `most` bytes have been read from disk.
-    fn entries(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
+    fn entries(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, io::Error> {
         loop {
             // Read the in-memory cache of the newest entries first. Entries that leave it meanwhile are on disk.
             let Readable { on_disk, held, cuts } = self.tail.read(range.clone());
             if on_disk.is_empty() {
                 return Ok(held);
             }
-            let read = self.read_disk(on_disk.clone(), most);
+            let read = self.read_disk(on_disk.clone(), bytes_max);
             // A concurrent truncation or purge may have removed entries, so read again.
             if self.tail.cuts() != cuts {
                 continue;
@@ -223,9 +245,9 @@ impl LogReader {
     }
 
     /// Reads Raft log entries from disk, up to about `most` bytes.
-    fn read_disk(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
+    fn read_disk(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, io::Error> {
         let (mut entries, mut next, mut bytes) = (Vec::new(), range.start, 0);
-        while next < range.end && bytes < most {
+        while next < range.end && bytes < bytes_max {
             let records = self.engine.read(next..range.end, STEP_RECORDS).map_err(io::Error::other)?;
             if records.first().is_none_or(|(index, _)| *index != next) {
                 return Err(io::Error::other(format!("log entry {next} is missing")));
@@ -287,8 +309,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let record = record::encode_vote(Slot::Vote.key(), vote);
-        self.write(Write::Note { slot: Slot::Vote, record }).await?;
+        self.write(Write::vote(vote)).await?;
         self.reader.tail.set_vote(*vote);
         Ok(())
     }
@@ -314,11 +335,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             done.io_completed(Ok(()));
             return Ok(());
         };
-        let mut writes = Vec::with_capacity(entries.len());
-        for entry in &entries {
-            let record = record::encode_entry(entry).map_err(io::Error::other)?;
-            writes.push(Write::Put { index: entry.log_id.index, record });
-        }
+        let writes = entries.iter().map(Write::entry).collect::<Result<_, _>>().map_err(io::Error::other)?;
         self.reader.tail.append(&entries);
         self.send(Job::Append { writes, last, done }).await
     }
@@ -334,8 +351,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// only entries that a durable checkpoint covers, and repeats a purge that a crash has undone.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.reader.tail.purge_to(upto);
-        let record = record::encode_log_id(Slot::Purged.key(), &upto);
-        let note = Write::Note { slot: Slot::Purged, record };
-        self.send(Job::Later(vec![note, Write::PurgeTo(upto.index)])).await
+        self.send(Job::Later(Write::purge(upto).into())).await
     }
 }

@@ -131,7 +131,7 @@ impl LogTable {
 
 /// The database key of a metadata record of the Raft log. Metadata and log entries share one key space.
 pub(super) fn key_of(slot: Slot) -> u64 {
-    NOTES + u64::from(slot.number())
+    NOTES + slot as u64
 }
 
 fn numbered(last: u64, run: Vec<&[u8]>) -> impl Iterator<Item = (u64, &[u8])> {

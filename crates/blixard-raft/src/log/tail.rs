@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use openraft::EntryPayload;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::types::{Entry, LogId, Vote};
 
@@ -70,15 +70,15 @@ impl Tail {
     }
 
     pub(crate) fn ends(&self) -> Ends {
-        self.lock().ends.clone()
+        self.0.lock().ends.clone()
     }
 
     pub(crate) fn set_vote(&self, vote: Vote) {
-        self.lock().ends.vote = Some(vote);
+        self.0.lock().ends.vote = Some(vote);
     }
 
     pub(crate) fn set_committed(&self, committed: Option<LogId>) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.committed_is_new = inner.ends.committed != committed;
         inner.ends.committed = committed;
     }
@@ -86,7 +86,7 @@ impl Tail {
     /// Returns the ID of the last committed log entry if it changed since the last call. An ID after `last` is held
     /// back, because an entry must be on disk before it is recorded as committed.
     pub(crate) fn new_committed(&self, last: u64) -> Option<LogId> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let last = last.max(inner.durable_end.saturating_sub(1));
         let committed = inner.ends.committed.filter(|id| inner.committed_is_new && id.index <= last)?;
         inner.committed_is_new = false;
@@ -95,7 +95,7 @@ impl Tail {
 
     /// Caches new Raft log entries, so that they can be read before they are on disk.
     pub(crate) fn append(&self, entries: &[Entry]) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         for entry in entries {
             inner.held_bytes += size(entry);
             if inner.ends.last.is_none() {
@@ -110,7 +110,7 @@ impl Tail {
 
     /// Records that all entries up to `index` are durable, and evicts the oldest ones above the cache size.
     pub(crate) fn durable_to(&self, index: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.durable_end = inner.durable_end.max(index + 1);
         while inner.held_bytes > HELD_BYTES {
             match inner.held.first_key_value() {
@@ -122,29 +122,29 @@ impl Tail {
 
     /// Counts one batch of log writes that was committed to disk.
     pub(crate) fn count_commit(&self) {
-        self.lock().durable_commits += 1;
+        self.0.lock().durable_commits += 1;
     }
 
     pub(crate) fn durable_commits(&self) -> u64 {
-        self.lock().durable_commits
+        self.0.lock().durable_commits
     }
 
     /// How many times the Raft log has been truncated or purged. If this changes during a disk read, the entries that
     /// were read may be incomplete.
     pub(crate) fn cuts(&self) -> u64 {
-        self.lock().cuts
+        self.0.lock().cuts
     }
 
     /// Hides the Raft log entries after `keep` from readers, because they are about to be removed from disk.
     pub(crate) fn begin_truncation(&self, keep: Option<LogId>) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.truncating = Some(keep.map_or(0, |id| id.index + 1));
         inner.cuts += 1;
     }
 
     /// Removes the cached log entries after `keep`, or all for `None`. Call this once the truncation is durable.
     pub(crate) fn truncate_after(&self, keep: Option<LogId>) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.truncating = None;
         let from = keep.map_or(0, |id| id.index + 1);
         if inner.ends.last.is_none_or(|last| last.index < from) {
@@ -158,7 +158,7 @@ impl Tail {
 
     /// Removes all cached Raft log entries up to `upto`.
     pub(crate) fn purge_to(&self, upto: LogId) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         while inner.held.first_key_value().is_some_and(|(index, _)| *index <= upto.index) {
             inner.drop_first();
         }
@@ -173,7 +173,7 @@ impl Tail {
 
     /// Returns the cached log entries in the range, and the earlier part of the range that is only on disk.
     pub(crate) fn read(&self, range: Range<u64>) -> Readable {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let cuts = inner.cuts;
         let start = inner.first.max(range.start);
         let end = inner.ends.last.map_or(0, |last| last.index + 1).min(range.end);
@@ -184,10 +184,6 @@ impl Tail {
         let first_held = inner.held.first_key_value().map_or(end, |(index, _)| *index);
         let held = inner.held.range(start..end).map(|(_, entry)| entry.clone()).collect();
         Readable { on_disk: start..first_held.clamp(start, end), held, cuts }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Tests the log store with openraft's suite, and the cases that the suite does not cover.
 
-use std::assert_matches;
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
+use std::{assert_matches, fmt};
 
 use blixard_model::NodeId;
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use crate::options::RaftOptions;
 use crate::stop::StopCause;
 use crate::testing::{Disk, Keep, Recorder};
 use crate::types::{Cmd, Entry, StoredMembership, TypeConfig, Vote, log_id};
-use crate::{DiskFile as _, alive, record};
+use crate::{DiskFile as _, alive};
 
 struct Builder;
 
@@ -42,7 +43,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
         let stop = StopCause::default();
         let found = FoundLog::read(0, Arc::new(engine)).unwrap();
         let options = RaftOptions::new(NodeId(0), directory.path());
-        let (compaction, _) = Compaction::new(&options, found.engine());
+        let (compaction, _) = Compaction::new(&options, Arc::clone(&found.engine));
         let (log, _) = LogStore::start(found, stop.clone(), alive.clone(), &Offload::Threads).unwrap();
         let checkpoints = directory.path().join("checkpoints");
         let (checkpoints, _) =
@@ -75,15 +76,11 @@ fn engine_on(disk: &Disk) -> Result<LogFile, DatabaseError> {
 }
 
 fn open(disk: &Disk) -> Result<(LogStore, WriterHandle), LogOpenError> {
-    open_as(1, engine_on(disk).unwrap(), StopCause::default())
+    open_on(engine_on(disk).unwrap(), StopCause::default())
 }
 
-fn open_as(
-    node: u64,
-    engine: impl LogEngine,
-    stop: StopCause,
-) -> Result<(LogStore, WriterHandle), LogOpenError> {
-    let found = FoundLog::read(node, Arc::new(engine))?;
+fn open_on(engine: impl LogEngine, stop: StopCause) -> Result<(LogStore, WriterHandle), LogOpenError> {
+    let found = FoundLog::read(1, Arc::new(engine))?;
     LogStore::start(found, stop, alive::watch().0, &Offload::Threads)
 }
 
@@ -114,6 +111,12 @@ async fn close(log: LogStore, writer: WriterHandle) {
     writer.ended().await;
 }
 
+/// The vote and all entries.
+async fn contents(log: &mut LogStore) -> (Option<Vote>, Vec<Entry>) {
+    let mut reader = log.get_log_reader().await;
+    (reader.read_vote().await.unwrap(), reader.try_get_log_entries(..).await.unwrap())
+}
+
 #[tokio::test]
 async fn entries_are_readable_before_durable() {
     let disk = Disk::new();
@@ -124,7 +127,6 @@ async fn entries_are_readable_before_durable() {
 
     let mut reader = log.get_log_reader().await;
     assert_eq!(reader.try_get_log_entries(0..3).await.unwrap(), commands(3));
-    drop(reader);
     close(log, writer).await;
 }
 
@@ -143,7 +145,6 @@ async fn evicted_entries_are_read_from_disk() {
     // `assert_eq!` would print 16 MiB of entries.
     assert!(reader.try_get_log_entries(..).await.unwrap() == large, "the entries differ");
     assert!(reader.try_get_log_entries(3..5).await.unwrap() == large[3..5], "entries 3 and 4 differ");
-    drop(reader);
     close(log, writer).await;
 }
 
@@ -164,10 +165,7 @@ async fn log_state_survives_reopen() {
     assert_eq!(state.last_purged_log_id, Some(log_id(1, 2)));
     assert_eq!(state.last_log_id, Some(log_id(1, 7)));
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 6)));
-    let mut reader = log.get_log_reader().await;
-    assert_eq!(reader.read_vote().await.unwrap(), Some(Vote::new_committed(1, 1)));
-    assert_eq!(reader.try_get_log_entries(..).await.unwrap(), commands(10)[3..8]);
-    drop(reader);
+    assert_eq!(contents(&mut log).await, (Some(Vote::new_committed(1, 1)), commands(10)[3..8].to_vec()));
     close(log, writer).await;
 }
 
@@ -183,10 +181,7 @@ async fn acknowledged_vote_and_entries_survive_crash() {
 
     let (mut log, writer) = open(&found).unwrap();
 
-    let mut reader = log.get_log_reader().await;
-    assert_eq!(reader.read_vote().await.unwrap(), Some(Vote::new(7, 1)));
-    assert_eq!(reader.try_get_log_entries(..).await.unwrap(), commands(5));
-    drop(reader);
+    assert_eq!(contents(&mut log).await, (Some(Vote::new(7, 1)), commands(5)));
     close(log, writer).await;
 }
 
@@ -229,29 +224,51 @@ async fn queued_writes_share_one_sync() {
     close(log, writer).await;
 }
 
-/// An engine that panics when an entry is written.
-#[derive(Debug)]
-struct Panics;
+/// An engine that counts the bytes that are read, and runs a hook after each commit.
+struct Observed {
+    engine: LogFile,
+    read_bytes: Arc<AtomicUsize>,
+    after_commit: Box<CommitHook>,
+}
 
-impl LogEngine for Panics {
+type CommitHook = dyn Fn(&[Write]) + Send + Sync;
+
+impl Observed {
+    fn new(disk: &Disk, after_commit: impl Fn(&[Write]) + Send + Sync + 'static) -> Self {
+        let engine = engine_on(disk).unwrap();
+        Self { engine, read_bytes: Arc::default(), after_commit: Box::new(after_commit) }
+    }
+}
+
+impl fmt::Debug for Observed {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Observed")
+    }
+}
+
+impl LogEngine for Observed {
     fn commit(&self, writes: &[Write]) -> Result<(), EngineError> {
-        assert!(!writes.iter().any(|write| matches!(write, Write::Put { .. })), "as intended");
-        Ok(())
+        self.engine.commit(writes).inspect(|()| (self.after_commit)(writes))
     }
 
-    fn read(&self, _: Range<u64>, _: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
-        Ok(Vec::new())
+    fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
+        let records = self.engine.read(range, limit)?;
+        self.read_bytes.fetch_add(records.iter().map(|(_, record)| record.len()).sum(), Ordering::Relaxed);
+        Ok(records)
     }
 
-    fn note(&self, _: Slot) -> Result<Option<Vec<u8>>, EngineError> {
-        Ok(None)
+    fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
+        self.engine.note(slot)
     }
 }
 
 #[tokio::test]
 async fn engine_panic_is_returned_as_error() {
     let stop = StopCause::default();
-    let (mut log, writer) = open_as(1, Panics, stop.clone()).unwrap();
+    let panics = Observed::new(&Disk::new(), |writes| {
+        assert!(!writes.iter().any(|write| matches!(write, Write::Put { .. })), "as intended");
+    });
+    let (mut log, writer) = open_on(panics, stop.clone()).unwrap();
 
     log.blocking_append(commands(1)).await.unwrap_err();
 
@@ -266,13 +283,10 @@ fn written(writes: &[Write]) -> Disk {
     disk
 }
 
-fn put(entry: &Entry) -> Write {
-    Write::Put { index: entry.log_id.index, record: record::encode_entry(entry).unwrap() }
-}
-
 #[test]
 fn corrupt_entry_is_detected_on_open() {
-    let [first, second] = [put(&commands(2)[0]), Write::Put { index: 1, record: vec![1, 1, 0] }];
+    let first = Write::entry(&commands(1)[0]).unwrap();
+    let second = Write::Put { index: 1, record: vec![1, 1, 0] };
 
     let refused = open(&written(&[first, second])).unwrap_err();
 
@@ -290,9 +304,9 @@ fn corrupt_metadata_is_detected_on_open() {
 
 #[test]
 fn missing_entry_is_detected_on_open() {
-    let entries = commands(3);
+    let writes = [0, 2].map(|index| Write::entry(&command(index, Vec::new())).unwrap());
 
-    let refused = open(&written(&[put(&entries[0]), put(&entries[2])])).unwrap_err();
+    let refused = open(&written(&writes)).unwrap_err();
 
     assert_matches!(refused, LogOpenError::Hole { expected: 1, found: 2 }, "{refused}");
 }
@@ -312,13 +326,10 @@ async fn corruption_anywhere_is_detected_or_harmless() {
             refused += 1;
             continue;
         };
-        match open_as(1, engine, StopCause::default()) {
+        match open_on(engine, StopCause::default()) {
             Err(_) => refused += 1,
             Ok((mut log, writer)) => {
-                let mut reader = log.get_log_reader().await;
-                assert_eq!(reader.read_vote().await.unwrap(), Some(Vote::new(7, 1)), "at {offset}");
-                assert_eq!(reader.try_get_log_entries(..).await.unwrap(), commands(50), "at {offset}");
-                drop(reader);
+                assert_eq!(contents(&mut log).await, (Some(Vote::new(7, 1)), commands(50)), "at {offset}");
                 close(log, writer).await;
             }
         }
@@ -337,32 +348,7 @@ async fn limited_read_is_empty_if_start_was_purged() {
 
     assert_eq!(reader.limited_get_log_entries(3, 8).await.unwrap(), []);
     assert_eq!(reader.limited_get_log_entries(5, 8).await.unwrap(), commands(10)[5..8]);
-    drop(reader);
     close(log, writer).await;
-}
-
-/// An engine that counts the bytes that are read.
-#[derive(Debug)]
-struct Counts {
-    engine: LogFile,
-    read: Arc<std::sync::atomic::AtomicUsize>,
-}
-
-impl LogEngine for Counts {
-    fn commit(&self, writes: &[Write]) -> Result<(), EngineError> {
-        self.engine.commit(writes)
-    }
-
-    fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
-        let records = self.engine.read(range, limit)?;
-        let bytes = records.iter().map(|(_, record)| record.len()).sum();
-        self.read.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
-        Ok(records)
-    }
-
-    fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
-        self.engine.note(slot)
-    }
 }
 
 #[tokio::test]
@@ -373,47 +359,19 @@ async fn limited_read_loads_little_more_than_needed() {
     let large: Vec<Entry> = (0..200).map(|index| command(index, vec![7; LARGE])).collect();
     log.blocking_append(large.clone()).await.unwrap();
     close(log, writer).await;
-    let read = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let counts = Counts { engine: engine_on(&disk).unwrap(), read: Arc::clone(&read) };
-    let (mut log, writer) = open_as(1, counts, StopCause::default()).unwrap();
+    let counts = Observed::new(&disk, |_| ());
+    let read = Arc::clone(&counts.read_bytes);
+    let (mut log, writer) = open_on(counts, StopCause::default()).unwrap();
     let mut reader = log.get_log_reader().await;
-    read.store(0, std::sync::atomic::Ordering::Relaxed);
+    read.store(0, Ordering::Relaxed);
 
     let sent = reader.limited_get_log_entries(0, 200).await.unwrap();
 
     assert_eq!(sent.len(), 11);
-    let read = read.load(std::sync::atomic::Ordering::Relaxed);
+    let read = read.load(Ordering::Relaxed);
     assert!(read <= 40 * LARGE, "{read} bytes were read");
     assert!(reader.try_get_log_entries(..).await.unwrap() == large, "an unlimited read returns every entry");
-    drop(reader);
     close(log, writer).await;
-}
-
-/// An engine that blocks after a truncation until the test releases it.
-#[derive(Debug)]
-struct Slow {
-    engine: LogFile,
-    truncated: mpsc::Sender<()>,
-    go: Mutex<mpsc::Receiver<()>>,
-}
-
-impl LogEngine for Slow {
-    fn commit(&self, writes: &[Write]) -> Result<(), EngineError> {
-        self.engine.commit(writes)?;
-        if writes.iter().any(|write| matches!(write, Write::TruncateFrom(_))) {
-            self.truncated.send(()).unwrap();
-            self.go.lock().recv().unwrap();
-        }
-        Ok(())
-    }
-
-    fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
-        self.engine.read(range, limit)
-    }
-
-    fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
-        self.engine.note(slot)
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -424,8 +382,14 @@ async fn read_during_truncation_returns_remaining_entries() {
     close(log, writer).await;
     let (truncated, is_truncated) = mpsc::channel();
     let (go, go_on) = mpsc::channel();
-    let slow = Slow { engine: engine_on(&disk).unwrap(), truncated, go: Mutex::new(go_on) };
-    let (mut log, writer) = open_as(1, slow, StopCause::default()).unwrap();
+    let go_on = Mutex::new(go_on);
+    let slow = Observed::new(&disk, move |writes| {
+        if writes.iter().any(|write| matches!(write, Write::TruncateFrom(_))) {
+            truncated.send(()).unwrap();
+            go_on.lock().recv().unwrap();
+        }
+    });
+    let (mut log, writer) = open_on(slow, StopCause::default()).unwrap();
     let mut reader = log.get_log_reader().await;
 
     let mut truncation = JoinSet::new();
@@ -440,7 +404,6 @@ async fn read_during_truncation_returns_remaining_entries() {
     assert_eq!(read.unwrap(), commands(10)[..7]);
     let log = truncation.join_next().await.unwrap().unwrap();
     assert_eq!(reader.try_get_log_entries(0..10).await.unwrap(), commands(10)[..7]);
-    drop(reader);
     close(log, writer).await;
 }
 
@@ -462,15 +425,12 @@ async fn zeroed_sector_in_closed_log_is_detected_or_harmless() {
         damaged.write(offset as u64, &[0; SECTOR]).unwrap();
         damaged.sync().unwrap();
         let Ok((mut log, writer)) =
-            engine_on(&damaged).map(|engine| open_as(1, engine, StopCause::default()).unwrap())
+            engine_on(&damaged).map(|engine| open_on(engine, StopCause::default()).unwrap())
         else {
             refused += 1;
             continue;
         };
-        let mut reader = log.get_log_reader().await;
-        assert_eq!(reader.read_vote().await.unwrap(), Some(Vote::new(7, 1)), "at {offset}");
-        assert_eq!(reader.try_get_log_entries(..).await.unwrap(), entries, "at {offset}");
-        drop(reader);
+        assert_eq!(contents(&mut log).await, (Some(Vote::new(7, 1)), entries.clone()), "at {offset}");
         close(log, writer).await;
     }
 

@@ -43,11 +43,11 @@ pub(crate) enum WriterHandle {
 impl WriterHandle {
     /// Waits for the Raft log's background writer to exit.
     pub(crate) async fn ended(self) {
-        let well = match self {
+        let is_clean = match self {
             Self::Thread(thread) => spawn_blocking(move || thread.join().is_ok()).await.unwrap_or(false),
             Self::Task(task) => task.await.is_ok(),
         };
-        if !well {
+        if !is_clean {
             tracing::error!("the log writer did not exit cleanly");
         }
     }

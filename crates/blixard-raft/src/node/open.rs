@@ -1,6 +1,7 @@
 //! Opens a node: loads the log and the newest checkpoint, and checks that they are consistent.
 
 use std::error::Error;
+use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::{Inner, NodeStopped, Proposals, RaftNode, Teardown};
-use crate::admission;
 use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
 use crate::compaction::{self, Compaction, Due};
 use crate::database::DatabaseError;
-use crate::disk::{DiskError, DiskFile, RealFile, ReservingFile};
+use crate::disk::{DiskFile, RealFile, ReservingFile};
 use crate::executor::RaftRuntime;
 use crate::log::{FoundLog, LogFile, LogOpenError, LogStore};
 use crate::machine::Machine;
@@ -28,7 +28,7 @@ use crate::options::RaftOptions;
 use crate::status::StatusSource;
 use crate::stop::StopCause;
 use crate::ticks;
-use crate::types::{SnapshotMeta, TypeConfig, position};
+use crate::types::{SnapshotMeta, TypeConfig};
 
 type Started = Raft<TypeConfig, Machine>;
 type StartError = RaftError<TypeConfig, openraft::ConfigError>;
@@ -42,27 +42,15 @@ pub enum OpenError {
     #[error("the Raft settings are invalid")]
     Options(#[source] Box<dyn Error + Send + Sync>),
     #[error("cannot use the data directory {}", path.display())]
-    DataDir {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    DataDir { path: PathBuf, source: io::Error },
     /// Another process, or another node in this process, has the log open.
     #[error("the log {} is in use by another process", path.display())]
     InUse { path: PathBuf },
     #[error("cannot open the log {}", path.display())]
-    File {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// The log's database is corrupt, or cannot be read or recovered.
     #[error("cannot use the log {}", path.display())]
-    Database {
-        path: PathBuf,
-        #[source]
-        source: DatabaseError,
-    },
+    Database { path: PathBuf, source: DatabaseError },
     /// The log was opened, but its contents are invalid.
     #[error("cannot use the Raft log")]
     Log(#[from] LogOpenError),
@@ -70,14 +58,10 @@ pub enum OpenError {
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint is intact, but its state cannot be restored")]
     Restore(#[from] RestoreError),
-    /// Log entries that the newest checkpoint does not cover were already removed.
+    /// Compaction has removed the entries up to the index `purged`, but the newest checkpoint covers only those up to
+    /// `checkpoint`.
     #[error("the Raft log begins after entry {purged}, but {}: entries are missing between them", reach(*checkpoint))]
-    Gap {
-        /// The index of the last entry that compaction removed from the Raft log.
-        purged: u64,
-        /// The index of the last Raft log entry that the checkpoint covers.
-        checkpoint: Option<u64>,
-    },
+    Gap { purged: u64, checkpoint: Option<u64> },
     /// The committed entries after the checkpoint could not be applied, or the start failed otherwise.
     #[error("cannot recover the state from the log: {reason}")]
     Recover { reason: String },
@@ -122,8 +106,8 @@ pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
     let path = path.to_owned();
     match RealFile::open(&path) {
         Ok(disk) => Ok(Box::new(ReservingFile::new(disk))),
-        Err(DiskError::InUse) => Err(OpenError::InUse { path }),
-        Err(DiskError::Open(source)) => Err(OpenError::File { path, source }),
+        Err(TryLockError::WouldBlock) => Err(OpenError::InUse { path }),
+        Err(TryLockError::Error(source)) => Err(OpenError::File { path, source }),
     }
 }
 
@@ -150,7 +134,7 @@ pub(super) async fn open(
     machine: Arc<dyn ReplicatedMachine>,
     disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError> + Send + 'static,
 ) -> Result<RaftNode, OpenError> {
-    let config = options.config().map_err(|e| OpenError::Options(e.into()))?;
+    let config = options.config().map_err(|error| OpenError::Options(error.into()))?;
     let stop = StopCause::default();
     let (alive, gone) = alive::watch();
     let node = options.node.0;
@@ -158,15 +142,12 @@ pub(super) async fn open(
     let peer = options.peer.clone();
     let network = PeerNetwork::new(options.transport.clone(), node, options.answer_limit);
     let log_file = options.data_dir.join(LOG_FILE);
-    let elections = options.elections;
+    let longest_timeout = options.elections.timeout_max;
     let admitted_at = options.admitted_at;
     let (files, offload) = (options.files.clone(), options.offload.clone());
-    let parts = {
-        let stop = stop.clone();
-        let recover = move || Parts::load(&options, machine, stop, alive, disk);
-        offload.run(recover).await.map_err(OpenError::Task)??
-    };
-    let Parts { found, machine, due } = parts;
+    let machine_stop = stop.clone();
+    let load = move || Parts::load(&options, machine, machine_stop, alive, disk);
+    let Parts { found, machine, due } = offload.run(load).await.map_err(OpenError::Task)??;
     let checkpoints = Arc::clone(&machine.checkpoints);
     let (log, writer) = LogStore::start(found, stop.clone(), machine.alive.clone(), &offload)?;
     let tail = log.tail();
@@ -184,7 +165,7 @@ pub(super) async fn open(
     executor.spawn(notify);
     executor.spawn(ticks::run(raft.clone()));
     if admitted_at > 0 {
-        executor.spawn(admission::campaign_once_admitted(raft.clone(), admitted_at));
+        executor.spawn(campaign_once_admitted(raft.clone(), admitted_at));
     }
     let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
@@ -197,7 +178,7 @@ pub(super) async fn open(
         log_file,
         files,
         offload,
-        longest_timeout: elections.timeout_max,
+        longest_timeout,
         teardown,
     };
     let opened = RaftNode(Arc::new(inner));
@@ -206,6 +187,17 @@ pub(super) async fn open(
         return Err(error);
     }
     Ok(opened)
+}
+
+/// Turns elections on once the log has the entry that admitted this node.
+///
+/// A node that rejoins after a recovery keeps its ID, and receives the log from the beginning. The memberships at that
+/// beginning list it as a voter, perhaps as the only one, although the cluster has long continued without it.
+async fn campaign_once_admitted(raft: Started, admitted_at: u64) {
+    let wait = raft.wait(None);
+    if wait.metrics(|metrics| metrics.last_log_index >= Some(admitted_at), "its admission").await.is_ok() {
+        raft.runtime_config().elect(true);
+    }
 }
 
 impl RaftNode {
@@ -222,9 +214,9 @@ impl RaftNode {
     /// Whether this node is the only voter according to its log.
     pub async fn is_only_voter(&self) -> Result<bool, NodeStopped> {
         let raft = &self.0.raft;
-        let me = *raft.node_id();
+        let node = self.number();
         let alone =
-            raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([me]));
+            raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([node]));
         Ok(alone.await.map_err(|fatal| self.stopped(&fatal))? && self.is_admitted())
     }
 }
@@ -295,7 +287,7 @@ impl Parts {
         disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
     ) -> Result<Self, OpenError> {
         let OnDisk { found, meta, checkpoints } = OnDisk::read(options, machine.as_ref(), disk)?;
-        let (compaction, due) = Compaction::new(options, found.engine());
+        let (compaction, due) = Compaction::new(options, Arc::clone(&found.engine));
         // A crash may have undone the last log purge, so request it again.
         compaction.purge().after(meta.last_log_id);
         let machine = Machine {
@@ -315,8 +307,8 @@ impl Parts {
 /// Checks that the checkpoint covers all purged entries. Otherwise openraft would silently start from an incomplete
 /// state.
 fn check_no_gap(log: &FoundLog, meta: &SnapshotMeta) -> Result<(), OpenError> {
-    let checkpoint = meta.last_log_id.map(|id| position(id).index);
-    match log.purged().map(|id| position(id).index) {
+    let checkpoint = meta.last_log_id.map(|id| id.index);
+    match log.ends.purged.map(|id| id.index) {
         Some(purged) if checkpoint.is_none_or(|index| index < purged) => {
             Err(OpenError::Gap { purged, checkpoint })
         }

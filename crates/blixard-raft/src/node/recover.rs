@@ -16,11 +16,12 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 
+use super::RaftNode;
 use super::open::{LOG_FILE, OnDisk, OpenError, disk_at};
 use crate::disk::DiskFile;
 use crate::log::{ExtendError, LogOpenError};
 use crate::options::RaftOptions;
-use crate::types::{Cmd, Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id, position};
+use crate::types::{Cmd, Entry, Membership, Peer, SnapshotMeta, StoredMembership, Vote, log_id, position};
 
 /// Why a server cannot be made the only Raft voter during a recovery.
 #[derive(Debug, thiserror::Error)]
@@ -40,22 +41,54 @@ pub enum ForceSingleVoterError {
     Write(#[from] ExtendError),
 }
 
-pub(super) fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
-    options: &RaftOptions,
-    machine: &dyn ReplicatedMachine,
-    decide: impl FnOnce(u64) -> C,
-) -> Result<(), ForceSingleVoterError> {
-    let path = options.data_dir.join(LOG_FILE);
-    // Check that the log file exists and is not empty. Opening would initialise an empty file as a new log, which would
-    // hide that the real log is missing.
-    if !std::fs::metadata(&path).is_ok_and(|log| log.len() > 0) {
-        return Err(ForceSingleVoterError::NoLog(path));
+impl RaftNode {
+    /// Makes this node the only voter after its quorum is permanently lost. No process may have the node open. Blocks.
+    ///
+    /// Applies the whole log to the empty `machine`, including entries that are not known to be committed, because some
+    /// of them may be. `decide` then gets the new term, and returns the recovery commands to append, or none to change
+    /// nothing. Fails if there is no log, this node is not a member, or the log cannot be read or written.
+    pub fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
+        options: &RaftOptions,
+        machine: &dyn ReplicatedMachine,
+        decide: impl FnOnce(u64) -> C,
+    ) -> Result<(), ForceSingleVoterError> {
+        let path = options.data_dir.join(LOG_FILE);
+        // Check that the log file exists and is not empty. Opening would initialise an empty file as a new log, which would
+        // hide that the real log is missing.
+        if !std::fs::metadata(&path).is_ok_and(|log| log.len() > 0) {
+            return Err(ForceSingleVoterError::NoLog(path));
+        }
+        become_only_voter(options, machine, decide, disk_at)
     }
-    stand_alone_on(options, machine, decide, disk_at)
+
+    /// Like `force_single_voter`, with the log on `disk`.
+    pub fn force_single_voter_on<C: IntoIterator<Item = Vec<u8>>>(
+        options: &RaftOptions,
+        machine: &dyn ReplicatedMachine,
+        decide: impl FnOnce(u64) -> C,
+        disk: Box<dyn DiskFile>,
+    ) -> Result<(), ForceSingleVoterError> {
+        become_only_voter(options, machine, decide, move |_| Ok(disk))
+    }
+
+    /// Creates a Raft log in an empty directory, with this node as the only voter, from a checkpoint of the state up to
+    /// the log position `applied`.
+    pub fn create_from_state(
+        options: &RaftOptions,
+        applied: LogPosition,
+        state: &[u8],
+    ) -> Result<(), ForceSingleVoterError> {
+        let OnDisk { found, checkpoints, .. } = OnDisk::read(options, &NoState, disk_at)?;
+        let (node, last) = (options.node.0, Some(log_id(applied.term, applied.index)));
+        let alone = single_voter(node, options.peer.clone())?;
+        let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, alone) };
+        checkpoints.save(meta, state).map_err(OpenError::from)?;
+        Ok(found.extend(last, &Vote::new(applied.term + 1, node), &[])?)
+    }
 }
 
 /// Like `force_single_voter`, with the log file that `disk` returns.
-pub(super) fn stand_alone_on<C: IntoIterator<Item = Vec<u8>>>(
+fn become_only_voter<C: IntoIterator<Item = Vec<u8>>>(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
     decide: impl FnOnce(u64) -> C,
@@ -71,12 +104,11 @@ pub(super) fn stand_alone_on<C: IntoIterator<Item = Vec<u8>>>(
         }
     }
     let node = options.node.0;
-    let me = members.get_node(&node).cloned().ok_or(ForceSingleVoterError::NoMember)?;
-    let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, me)]));
-    let alone = alone.map_err(|_| ForceSingleVoterError::NoMember)?;
-    let last = newest(found.last(), meta.last_log_id);
-    let cast = found.vote().map_or(0, |vote| vote.leader_id.term());
-    let term = 1 + cast.max(last.map_or(0, |id| position(id).term));
+    let peer = members.get_node(&node).cloned().ok_or(ForceSingleVoterError::NoMember)?;
+    let alone = single_voter(node, peer)?;
+    let last = found.ends.last.into_iter().chain(meta.last_log_id).max_by_key(|id| id.index);
+    let voted_term = found.ends.vote.map_or(0, |vote| vote.leader_id.term());
+    let term = 1 + voted_term.max(last.map_or(0, |id| position(id).term));
     let mut payloads: Vec<_> =
         decide(term).into_iter().map(|command| EntryPayload::Normal(Cmd(Bytes::from(command)))).collect();
     if payloads.is_empty() {
@@ -87,20 +119,6 @@ pub(super) fn stand_alone_on<C: IntoIterator<Item = Vec<u8>>>(
     let entry = |(index, payload)| Entry { log_id: log_id(term, index), payload };
     let entries: Vec<_> = (next..).zip(payloads).map(entry).collect();
     Ok(found.extend(last, &Vote::new(term, node), &entries)?)
-}
-
-pub(super) fn create_from_state(
-    options: &RaftOptions,
-    applied: LogPosition,
-    state: &[u8],
-) -> Result<(), ForceSingleVoterError> {
-    let OnDisk { found, checkpoints, .. } = OnDisk::read(options, &NoState, disk_at)?;
-    let (node, last) = (options.node.0, Some(log_id(applied.term, applied.index)));
-    let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, options.peer.clone())]));
-    let alone = alone.map_err(|_| ForceSingleVoterError::NoMember)?;
-    let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, alone) };
-    checkpoints.save(meta, state).map_err(OpenError::from)?;
-    Ok(found.extend(last, &Vote::new(applied.term + 1, node), &[])?)
 }
 
 /// A placeholder state machine for opening a data directory that must be empty.
@@ -120,6 +138,7 @@ impl ReplicatedMachine for NoState {
     }
 }
 
-fn newest(log: Option<LogId>, checkpoint: Option<LogId>) -> Option<LogId> {
-    log.into_iter().chain(checkpoint).max_by_key(|id| id.index)
+fn single_voter(node: u64, peer: Peer) -> Result<Membership, ForceSingleVoterError> {
+    Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, peer)]))
+        .map_err(|_| ForceSingleVoterError::NoMember)
 }

@@ -9,11 +9,14 @@ mod peers;
 mod recover;
 mod snapshots;
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::{Consensus, ProposeError, RaftStatus};
 use blixard_model::NodeId;
+use futures_util::future::try_join_all;
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 
 use super::{OpenError, RaftNode};
@@ -33,6 +36,13 @@ async fn leader(options: RaftOptions) -> (RaftNode, Arc<Recorder>) {
     (node, machine)
 }
 
+/// Like `leader`, with the default options in a new directory.
+async fn new_leader() -> (TempDir, RaftNode, Arc<Recorder>) {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, machine) = leader(options(directory.path())).await;
+    (directory, node, machine)
+}
+
 async fn leader_on(disk: Disk, directory: &Path) -> (RaftNode, Arc<Recorder>) {
     let machine = Recorder::new();
     let node =
@@ -47,21 +57,14 @@ async fn lead(node: &RaftNode) {
     node.recovered().await.unwrap();
 }
 
-async fn propose_many(node: &RaftNode, commands: impl Iterator<Item = String>) {
-    let mut proposals = JoinSet::new();
-    for command in commands {
-        let node = node.clone();
-        proposals.spawn(async move { node.propose(command.into_bytes()).await.unwrap() });
-    }
-    while let Some(answer) = proposals.join_next().await {
-        answer.unwrap();
-    }
+async fn propose_many(node: &RaftNode, numbers: Range<u32>) {
+    let proposals = numbers.map(|number| node.propose(format!("command {number}").into_bytes()));
+    try_join_all(proposals).await.unwrap();
 }
 
 #[tokio::test]
 async fn proposal_returns_its_outcome() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, machine) = leader(options(directory.path())).await;
+    let (_directory, node, machine) = new_leader().await;
 
     assert_eq!(node.propose(b"a".to_vec()).await.unwrap().outcome, b"1:a");
     assert_eq!(node.propose(b"b".to_vec()).await.unwrap().outcome, b"2:b");
@@ -72,9 +75,8 @@ async fn proposal_returns_its_outcome() {
 
 #[tokio::test]
 async fn state_survives_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, before) = leader(options(directory.path())).await;
-    propose_many(&node, (0..100).map(|n| format!("command {n}"))).await;
+    let (directory, node, before) = new_leader().await;
+    propose_many(&node, 0..100).await;
     node.shutdown().await;
 
     let (node, after) = leader(options(directory.path())).await;
@@ -86,8 +88,7 @@ async fn state_survives_restart() {
 
 #[tokio::test]
 async fn forming_cluster_is_idempotent() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (_directory, node, _) = new_leader().await;
     let before = node.raft_status();
 
     node.initialize_single().await.unwrap();
@@ -98,22 +99,8 @@ async fn forming_cluster_is_idempotent() {
 }
 
 #[tokio::test]
-async fn restarted_leader_starts_new_term() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
-    let before = node.raft_status().term;
-    node.shutdown().await;
-
-    let (node, _) = leader(options(directory.path())).await;
-
-    assert!(node.raft_status().term > before);
-    node.shutdown().await;
-}
-
-#[tokio::test]
 async fn read_sees_acknowledged_writes() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, machine) = leader(options(directory.path())).await;
+    let (_directory, node, machine) = new_leader().await;
     node.propose(b"a".to_vec()).await.unwrap();
 
     let read_at = node.linearize().await.unwrap();
@@ -136,8 +123,7 @@ async fn uninitialised_node_has_no_leader() {
 
 #[tokio::test]
 async fn oversized_command_is_rejected_before_append() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, machine) = leader(options(directory.path())).await;
+    let (_directory, node, machine) = new_leader().await;
     let before = node.raft_status().last_log;
 
     let refused = node.propose(vec![0; MAX_COMMAND_BYTES + 1]).await;
@@ -163,8 +149,8 @@ async fn concurrent_proposals_share_syncs_and_keep_outcomes() {
     for proposer in 0..64 {
         let node = node.clone();
         proposers.spawn(async move {
-            for n in 0..16 {
-                let command = format!("{proposer}/{n}");
+            for round in 0..16 {
+                let command = format!("{proposer}/{round}");
                 let answer = node.propose(command.clone().into_bytes()).await.unwrap();
                 let place = answer.position;
                 let answer = String::from_utf8(answer.outcome).unwrap();
@@ -175,9 +161,7 @@ async fn concurrent_proposals_share_syncs_and_keep_outcomes() {
             }
         });
     }
-    while let Some(proposer) = proposers.join_next().await {
-        proposer.unwrap();
-    }
+    proposers.join_all().await;
 
     assert_eq!(machine.commands().len(), PROPOSALS);
     let syncs = disk.syncs() - syncs_before;
@@ -190,9 +174,9 @@ async fn node_restarts_from_checkpoint_and_purged_log() {
     let directory = tempfile::tempdir().unwrap();
     let often = RaftOptions { checkpoint_every: 50, keep_entries: 0, ..options(directory.path()) };
     let (node, before) = leader(often.clone()).await;
-    propose_many(&node, (0..500).map(|n| format!("command {n}"))).await;
+    propose_many(&node, 0..500).await;
     until(&node, |raft_status| raft_status.snapshot.is_some()).await;
-    let purged = node.0.raft.wait(None).metrics(|m| m.purged.is_some(), "purged").await;
+    let purged = node.0.raft.wait(None).metrics(|metrics| metrics.purged.is_some(), "purged").await;
     assert!(purged.unwrap().purged.is_some());
     node.shutdown().await;
 
@@ -205,8 +189,7 @@ async fn node_restarts_from_checkpoint_and_purged_log() {
 
 #[tokio::test]
 async fn data_directory_in_use_is_rejected() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (directory, node, _) = new_leader().await;
 
     let second = RaftNode::open(options(directory.path()), Recorder::new()).await;
 
@@ -221,7 +204,7 @@ async fn node_on_dedicated_thread_works_and_reopens() {
     let directory = tempfile::tempdir().unwrap();
     let apart = RaftOptions { place: Place::OwnThread, ..options(directory.path()) };
     let (node, before) = leader(apart.clone()).await;
-    propose_many(&node, (0..50).map(|n| format!("command {n}"))).await;
+    propose_many(&node, 0..50).await;
     node.linearize().await.unwrap();
     node.shutdown().await;
 

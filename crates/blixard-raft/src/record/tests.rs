@@ -7,9 +7,7 @@ const SLOT: &str = "slot";
 
 fn entries() -> [Entry; 3] {
     let members = [(1, crate::Peer { name: "one".to_owned(), address: "[::1]:1".to_owned() })];
-    let membership = Membership::new_with_defaults(vec![[1].into()], []);
-    let named =
-        Membership::new(vec![[1].into()], std::collections::BTreeMap::from(members)).unwrap_or(membership);
+    let named = Membership::new(vec![[1].into()], std::collections::BTreeMap::from(members)).unwrap();
     [
         Entry { log_id: log_id(3, 7), payload: EntryPayload::Blank },
         Entry { log_id: log_id(3, 7), payload: EntryPayload::Normal(Cmd(Bytes::from_static(b"command"))) },

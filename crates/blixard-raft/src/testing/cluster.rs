@@ -23,6 +23,9 @@ const TIMING: ElectionTiming = ElectionTiming {
     timeout_max: Duration::from_millis(800),
 };
 
+/// The numbers of a new cluster's nodes.
+pub(crate) const ALL: [u64; 3] = [1, 2, 3];
+
 /// A test cluster of Raft nodes, numbered from 1.
 pub(crate) struct Cluster {
     pub(crate) hub: PeerHub,
@@ -101,10 +104,6 @@ impl Cluster {
         &self.nodes[&number].machine
     }
 
-    pub(crate) fn numbers(&self) -> Vec<u64> {
-        self.nodes.keys().copied().collect()
-    }
-
     /// Kills a node. `keep` selects which unsynced writes survive.
     pub(crate) async fn kill(&mut self, number: u64, keep: Keep) -> Killed {
         self.hub.unplug(NodeId(number));
@@ -116,7 +115,7 @@ impl Cluster {
 
     /// Kills all nodes at the same instant.
     pub(crate) async fn kill_all(&mut self, keep: Keep) -> BTreeMap<u64, Killed> {
-        let numbers = self.numbers();
+        let numbers: Vec<u64> = self.nodes.keys().copied().collect();
         for number in &numbers {
             self.hub.unplug(NodeId(*number));
         }
@@ -165,7 +164,10 @@ impl Cluster {
         let agreed = |leader: u64| {
             let raft_status = |number: &u64| self.node(*number).raft_status();
             let term = self.node(leader).raft_status().term;
-            numbers.iter().map(raft_status).all(|s| s.leader == Some(NodeId(leader)) && s.term == term)
+            numbers
+                .iter()
+                .map(raft_status)
+                .all(|status| status.leader == Some(NodeId(leader)) && status.term == term)
         };
         let mut changes = select_all(numbers.iter().map(|number| self.node(*number).raft_statuses()));
         loop {

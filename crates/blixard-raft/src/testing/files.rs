@@ -4,7 +4,6 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -19,10 +18,7 @@ pub(crate) struct Files(Arc<Disk>);
 #[derive(Default)]
 struct Disk {
     at_the_next_sync: Mutex<Option<Hook>>,
-    full: AtomicBool,
-    /// Whether the free-space query (`room`) shows that the simulated disk is full. Otherwise only failing writes show
-    /// it.
-    reports_full: AtomicBool,
+    full: Mutex<Option<Full>>,
 }
 
 /// Which operations reveal that the simulated disk is full.
@@ -42,17 +38,16 @@ impl Files {
 
     /// Makes the disk full.
     pub(crate) fn fill_up(&self, full: Full) {
-        self.0.reports_full.store(full == Full::ToAll, Ordering::SeqCst);
-        self.0.full.store(true, Ordering::SeqCst);
+        *self.0.full.lock() = Some(full);
     }
 
     /// Gives the simulated disk free space again after `fill_up`.
     pub(crate) fn clear_up(&self) {
-        self.0.full.store(false, Ordering::SeqCst);
+        *self.0.full.lock() = None;
     }
 
     fn is_full(&self) -> bool {
-        self.0.full.load(Ordering::SeqCst)
+        self.0.full.lock().is_some()
     }
 }
 
@@ -76,7 +71,7 @@ impl crate::Files for Files {
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>> {
-        Ok(Box::new(Slow { file: RealFiles.create(path)?, disk: self.clone() }))
+        Ok(Box::new(FaultyFile { file: RealFiles.create(path)?, disk: self.clone() }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send + Sync>> {
@@ -97,7 +92,7 @@ impl crate::Files for Files {
     }
 
     fn room(&self, _: &Path) -> io::Result<u64> {
-        Ok(if self.is_full() && self.0.reports_full.load(Ordering::SeqCst) { 4096 } else { u64::MAX })
+        Ok(if *self.0.full.lock() == Some(Full::ToAll) { 4096 } else { u64::MAX })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -109,12 +104,12 @@ impl crate::Files for Files {
     }
 }
 
-struct Slow {
+struct FaultyFile {
     file: Box<dyn NewFile>,
     disk: Files,
 }
 
-impl Write for Slow {
+impl Write for FaultyFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.disk.is_full() {
             return Err(io::ErrorKind::StorageFull.into());
@@ -127,7 +122,7 @@ impl Write for Slow {
     }
 }
 
-impl NewFile for Slow {
+impl NewFile for FaultyFile {
     fn sync(&mut self) -> io::Result<()> {
         let hook = self.disk.0.at_the_next_sync.lock().take();
         if let Some(hook) = hook {

@@ -4,17 +4,15 @@ use std::sync::Arc;
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
 use blixard_model::LogPosition;
-use parking_lot::{Mutex, MutexGuard};
-
-/// A command that this state machine cannot apply.
-pub(crate) const UNKNOWN: &[u8] = b"from a newer version";
+use parking_lot::Mutex;
 
 /// Records commands. The outcome of a command is its sequence number and its bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder(Mutex<Vec<Vec<u8>>>);
 
 impl Recorder {
-    pub(crate) const UNKNOWN: &[u8] = UNKNOWN;
+    /// A command that this state machine cannot apply.
+    pub(crate) const UNKNOWN: &[u8] = b"from a newer version";
     /// A command that makes the test state machine panic.
     pub(crate) const BUG: &[u8] = b"a bug";
 
@@ -23,21 +21,17 @@ impl Recorder {
     }
 
     pub(crate) fn commands(&self) -> Vec<Vec<u8>> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        self.0.lock()
+        self.0.lock().clone()
     }
 }
 
 impl ReplicatedMachine for Recorder {
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
         assert_ne!(command, Self::BUG);
-        if command == UNKNOWN {
+        if command == Self::UNKNOWN {
             return Err(ApplyHalt { position, reason: "unknown command".to_owned() });
         }
-        let mut commands = self.lock();
+        let mut commands = self.0.lock();
         commands.push(command.to_vec());
         Ok([format!("{}:", commands.len()).as_bytes(), command].concat())
     }
@@ -49,8 +43,8 @@ impl ReplicatedMachine for Recorder {
 
     fn restore(&self, checkpoint: &[u8]) -> Result<(), RestoreError> {
         let commands =
-            serde_json::from_slice(checkpoint).map_err(|e| RestoreError { reason: e.to_string() })?;
-        *self.lock() = commands;
+            serde_json::from_slice(checkpoint).map_err(|error| RestoreError { reason: error.to_string() })?;
+        *self.0.lock() = commands;
         Ok(())
     }
 }

@@ -2,8 +2,6 @@
 
 use std::assert_matches;
 
-use blixard_model::NodeId;
-
 use super::*;
 use crate::types::{Membership, Peer};
 

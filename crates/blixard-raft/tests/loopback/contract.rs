@@ -5,15 +5,10 @@ use std::sync::Arc;
 
 use blixard_core::ports::peer::{PeerCall, PeerError, PeerTransport as _};
 use blixard_fakes::peers::contract::{self, Echo, TIMEOUT};
-use blixard_raft::grpc::{Channels, GrpcPeers, PlainDialer};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
-use crate::fixture::{OnLoopback, Proxy};
-
-fn peers() -> GrpcPeers {
-    GrpcPeers::new(Channels::new(Arc::new(PlainDialer)))
-}
+use crate::fixture::{OnLoopback, Proxy, transport};
 
 #[tokio::test]
 async fn grpc_transport_satisfies_contract() {
@@ -25,7 +20,7 @@ async fn stalled_peer_is_detected_and_reconnected() {
     let fixture = OnLoopback::default();
     let peer = fixture.serve(Arc::new(Echo)).await.unwrap();
     let proxy = Proxy::before(&peer).await.unwrap();
-    let transport = peers();
+    let transport = transport();
     let mut messages = tokio::sync::mpsc::unbounded_channel::<Bytes>();
     let sent = stream::poll_fn(move |context| messages.1.poll_recv(context));
     let mut answers = transport.append(proxy.peer(), sent.boxed()).await.unwrap();

@@ -26,6 +26,10 @@ fn peer(address: SocketAddr) -> PeerAddress {
     PeerAddress { node: NodeId(2), address: address.to_string() }
 }
 
+pub(crate) fn transport() -> GrpcPeers {
+    GrpcPeers::new(Channels::new(Arc::new(PlainDialer)))
+}
+
 impl OnLoopback {
     pub(crate) async fn serve(&self, endpoint: SharedPeerEndpoint) -> Result<PeerAddress> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -50,8 +54,7 @@ impl OnLoopback {
 impl Fixture for OnLoopback {
     async fn plug(&self, endpoint: SharedPeerEndpoint) -> Result<(SharedPeerTransport, PeerAddress)> {
         let peer = self.serve(endpoint).await?;
-        let peers = GrpcPeers::new(Channels::new(Arc::new(PlainDialer)));
-        Ok((Arc::new(peers) as SharedPeerTransport, peer))
+        Ok((Arc::new(transport()) as SharedPeerTransport, peer))
     }
 
     fn nowhere(&self) -> PeerAddress {

@@ -9,20 +9,19 @@ use blixard_core::ports::consensus::{
 };
 use blixard_core::ports::members::Membership as _;
 use blixard_model::{LogPosition, NodeId};
-use blixard_raft::grpc::{Channels, GrpcPeers, PlainDialer};
 use blixard_raft::{Peer, RaftNode, RaftOptions};
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::fixture::OnLoopback;
+use crate::fixture::{OnLoopback, transport};
 
 /// Records the applied commands.
 #[derive(Default)]
-struct Counter(Mutex<Vec<Vec<u8>>>);
+struct Recorder(Mutex<Vec<Vec<u8>>>);
 
-impl ReplicatedMachine for Counter {
+impl ReplicatedMachine for Recorder {
     fn apply(&self, _: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
         self.0.lock().push(command.to_vec());
         Ok(Vec::new())
@@ -30,29 +29,18 @@ impl ReplicatedMachine for Counter {
 
     fn checkpoint(&self) -> Checkpoint {
         let state = self.0.lock().clone();
-        Box::new(move || {
-            state
-                .iter()
-                .flat_map(|command| [&[u8::try_from(command.len()).unwrap()], command.as_slice()].concat())
-                .collect()
-        })
+        Box::new(move || serde_json::to_vec(&state).unwrap())
     }
 
-    fn restore(&self, mut state: &[u8]) -> Result<(), RestoreError> {
-        let mut commands = Vec::new();
-        while let Some((length, rest)) = state.split_first() {
-            let (command, rest) = rest.split_at(usize::from(*length));
-            commands.push(command.to_vec());
-            state = rest;
-        }
-        *self.0.lock() = commands;
+    fn restore(&self, state: &[u8]) -> Result<(), RestoreError> {
+        *self.0.lock() = serde_json::from_slice(state).unwrap();
         Ok(())
     }
 }
 
 struct Running {
     node: RaftNode,
-    machine: Arc<Counter>,
+    machine: Arc<Recorder>,
     fixture: OnLoopback,
     directory: Arc<TempDir>,
     address: String,
@@ -63,13 +51,13 @@ async fn start(number: u64, address: &str, directory: Arc<TempDir>) -> Running {
     let address = listener.local_addr().unwrap().to_string();
     let mut options = RaftOptions::new(NodeId(number), directory.path());
     options.peer = Peer { name: format!("node {number}"), address: address.clone() };
-    options.transport = Arc::new(GrpcPeers::new(Channels::new(Arc::new(PlainDialer))));
+    options.transport = Arc::new(transport());
     // Long timeouts, so that a slow sync does not depose the first leader while it adds the others.
     options.elections.timeout_min = Duration::from_secs(2);
     options.elections.timeout_max = Duration::from_secs(4);
     options.checkpoint_every = 40;
     options.keep_entries = 0;
-    let machine = Arc::new(Counter::default());
+    let machine = Arc::new(Recorder::default());
     let node = RaftNode::open(options, Arc::clone(&machine) as _).await.unwrap();
     let fixture = OnLoopback::default();
     fixture.serve_on(listener, Arc::new(node.clone()));
@@ -113,16 +101,16 @@ async fn stopped_leader_is_replaced_and_catches_up() {
         first.caught_up(NodeId(number), 0).await.unwrap();
     }
     first.set_voters((1..=3).map(NodeId).collect()).await.unwrap();
-    for n in 0..50 {
-        propose(&nodes, format!("{n}")).await;
+    for number in 0..50 {
+        propose(&nodes, number.to_string()).await;
     }
 
     let Running { node, fixture, directory, address, .. } = nodes.remove(&1).unwrap();
     drop(fixture);
     node.shutdown().await;
     drop(node);
-    for n in 50..150 {
-        propose(&nodes, format!("{n}")).await;
+    for number in 50..150 {
+        propose(&nodes, number.to_string()).await;
     }
     nodes.insert(1, start(1, &address, directory).await);
 
@@ -131,7 +119,7 @@ async fn stopped_leader_is_replaced_and_catches_up() {
         until(&running.node, |raft_status| raft_status.applied >= last).await;
     }
     // Compare sets, because retried proposals may be applied twice.
-    let expected: BTreeSet<Vec<u8>> = (0..150).map(|n| format!("{n}").into_bytes()).collect();
+    let expected: BTreeSet<Vec<u8>> = (0..150).map(|number| number.to_string().into_bytes()).collect();
     for running in nodes.values() {
         let applied: BTreeSet<_> = running.machine.0.lock().iter().cloned().collect();
         assert_eq!(applied, expected);

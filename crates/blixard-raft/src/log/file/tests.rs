@@ -41,8 +41,7 @@ struct Model {
 
 impl Model {
     fn of(log: &LogFile) -> Self {
-        let entries: BTreeMap<u64, Vec<u8>> =
-            log.read(0..u64::MAX, usize::MAX).unwrap().into_iter().collect();
+        let entries = log.read(0..u64::MAX, usize::MAX).unwrap().into_iter().collect();
         let notes = Slot::ALL.into_iter().filter_map(|slot| Some((slot, log.note(slot).unwrap()?))).collect();
         Self { entries, notes, next: 0 }
     }
@@ -139,14 +138,19 @@ fn last_within_counts_back_from_last_entry() {
     assert_eq!([begin(8..9, 130), begin(9..9, 130), begin(5..8, 9)], [8, 9, 8]);
 }
 
-/// A disk that loses power before a certain write or sync.
+/// A disk that loses power before a certain write or sync, and is full beyond a certain offset.
 #[derive(Debug, Clone)]
 struct Failing {
     disk: Disk,
     left: Arc<Mutex<u64>>,
+    offset_max: u64,
 }
 
 impl Failing {
+    fn after(steps: u64, disk: &Disk) -> Self {
+        Self { disk: disk.clone(), left: Arc::new(Mutex::new(steps)), offset_max: u64::MAX }
+    }
+
     fn step(&self) -> io::Result<()> {
         let mut left = self.left.lock();
         *left = left.checked_sub(1).ok_or_else(|| io::Error::other("power loss"))?;
@@ -165,6 +169,9 @@ impl DiskFile for Failing {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.step()?;
+        if offset > self.offset_max {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.disk.write(offset, bytes)
     }
 
@@ -184,10 +191,10 @@ fn entries_recovered_after_kill_are_durable() {
     let mut unacknowledged = 0;
     for steps in 0..20 {
         let disk = Disk::new();
-        let left = Arc::new(Mutex::new(u64::MAX));
-        let log = open(&Failing { disk: disk.clone(), left: left.clone() }).unwrap();
+        let failing = Failing::after(u64::MAX, &disk);
+        let log = open(&failing).unwrap();
         log.commit(&[put(0, 100)]).unwrap();
-        *left.lock() = steps;
+        *failing.left.lock() = steps;
         let killed = log.commit(&[put(1, 100)]).is_err();
         drop(log);
         let found = open(&disk).unwrap();
@@ -222,8 +229,7 @@ fn crashes(seed: u64) -> usize {
     let mut kept = Model::default();
     let mut torn = 0;
     for round in 0..12 {
-        let left = Arc::new(Mutex::new(numbers.below(90)));
-        let failing = Failing { disk: disk.clone(), left };
+        let failing = Failing::after(numbers.below(90), &disk);
         let mut begun = kept.clone();
         if let Ok(log) = open(&failing) {
             assert!(Model::of(&log).same(&kept), "seed {seed}, round {round}");
@@ -337,7 +343,7 @@ fn refusal(forgotten: impl Fn(&Disk) -> std::ops::Range<usize>, commits: &[Write
     let place = forgotten(&disk);
     let mut before = vec![0; place.len()];
     disk.read(place.start as u64, &mut before).unwrap();
-    commits.chunks(1).for_each(|one| log.commit(one).unwrap());
+    commits.chunks(1).for_each(|batch| log.commit(batch).unwrap());
     disk.set_size(disk.size().max(place.end) as u64).unwrap();
     disk.write(place.start as u64, &before).unwrap();
     open(&disk).unwrap_err().to_string()

@@ -8,9 +8,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::log::{LogEngine as _, LogFile, WAL_SECTORS};
-use crate::testing::{Cluster, Keep, Killed};
+use crate::testing::{ALL, Cluster, Keep, Killed};
 
-const ALL: [u64; 3] = [1, 2, 3];
 const WRITERS: u32 = 16;
 const ANSWERS: usize = 150;
 
@@ -24,9 +23,9 @@ fn write_on(cluster: &Cluster, round: u32) -> (JoinSet<()>, Answered) {
         let answered = Arc::clone(&answered);
         let nodes: Vec<_> = ALL.iter().map(|number| cluster.node(*number).clone()).collect();
         writers.spawn(async move {
-            for n in 0..=u32::MAX {
+            for sequence in 0..=u32::MAX {
                 for node in &nodes {
-                    let command = format!("{round}/{writer}/{n}").into_bytes();
+                    let command = format!("{round}/{writer}/{sequence}").into_bytes();
                     if node.propose(command.clone()).await.is_ok() {
                         answered.lock().push(command);
                         break;
@@ -78,7 +77,8 @@ async fn killing_all_nodes_loses_no_acknowledged_write() {
         let states = cluster.agree(&ALL).await;
 
         let states: BTreeSet<_> = states.into_iter().collect();
-        let lost: Vec<_> = acknowledged.difference(&states).map(|c| String::from_utf8_lossy(c)).collect();
+        let lost: Vec<_> =
+            acknowledged.difference(&states).map(|command| String::from_utf8_lossy(command)).collect();
         assert!(lost.is_empty(), "round {round}: lost {lost:?}");
     }
     let agreed = cluster.node(1).raft_status().applied.unwrap().index;

@@ -4,9 +4,7 @@ use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{Change, MemberRole, Membership as _, MembershipError};
 use blixard_model::NodeId;
 
-use crate::testing::{Cluster, until, voters};
-
-const ALL: [u64; 3] = [1, 2, 3];
+use crate::testing::{ALL, Cluster, until, voters};
 
 #[tokio::test]
 async fn all_nodes_learn_new_membership() {

@@ -20,8 +20,8 @@ async fn crash_under_load(keep: Keep) -> (Disk, Vec<Vec<u8>>) {
     for proposer in 0..16 {
         let (node, answered) = (node.clone(), Arc::clone(&answered));
         proposers.spawn(async move {
-            for n in 0.. {
-                let command = format!("{proposer}/{n}").into_bytes();
+            for number in 0.. {
+                let command = format!("{proposer}/{number}").into_bytes();
                 if node.propose(command.clone()).await.is_err() {
                     break;
                 }
@@ -51,12 +51,8 @@ async fn assert_nothing_acknowledged_is_lost(keep: Keep) {
 }
 
 #[tokio::test]
-async fn acknowledged_commands_survive_losing_all_unsynced_writes() {
+async fn acknowledged_commands_survive_losing_unsynced_writes() {
     assert_nothing_acknowledged_is_lost(Keep::Nothing).await;
-}
-
-#[tokio::test]
-async fn acknowledged_commands_survive_losing_some_unsynced_writes() {
     for seed in 1..=8 {
         assert_nothing_acknowledged_is_lost(Keep::Some(seed * 0x9e37_79b9)).await;
     }

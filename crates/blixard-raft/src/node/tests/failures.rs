@@ -8,7 +8,7 @@ use blixard_core::ports::consensus::{Consensus, LinearizeError, ProposeError};
 use blixard_model::NodeId;
 use futures_util::StreamExt;
 
-use super::{leader, leader_on, options, propose_many};
+use super::{leader, leader_on, new_leader, options, propose_many};
 use crate::RaftNode;
 use crate::checkpoint::CheckpointError;
 use crate::database::DatabaseError::Damaged;
@@ -27,8 +27,7 @@ fn reason<T: std::fmt::Debug>(refused: Result<T, ProposeError>) -> String {
 
 #[tokio::test]
 async fn unappliable_command_stops_node_with_reason() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, machine) = leader(options(directory.path())).await;
+    let (_directory, node, machine) = new_leader().await;
     node.propose(b"a".to_vec()).await.unwrap();
 
     let first = reason(node.propose(Recorder::UNKNOWN.to_vec()).await);
@@ -44,20 +43,18 @@ async fn unappliable_command_stops_node_with_reason() {
 
 #[tokio::test]
 async fn apply_panic_stops_node_and_fails_proposal() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (_directory, node, _) = new_leader().await;
 
-    let told = reason(node.propose(Recorder::BUG.to_vec()).await);
+    let stop_reason = reason(node.propose(Recorder::BUG.to_vec()).await);
 
-    assert!(told.contains("panic"), "{told}");
-    assert_eq!(node.raft_status().stopped, Some(told));
+    assert!(stop_reason.contains("panic"), "{stop_reason}");
+    assert_eq!(node.raft_status().stopped, Some(stop_reason));
     node.shutdown().await;
 }
 
 #[tokio::test]
 async fn unappliable_command_prevents_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (directory, node, _) = new_leader().await;
     node.propose(Recorder::UNKNOWN.to_vec()).await.unwrap_err();
     node.shutdown().await;
 
@@ -88,8 +85,7 @@ async fn failed_sync_stops_node_and_further_writes() {
 
 #[tokio::test]
 async fn status_stream_ends_with_stop_reason() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (_directory, node, _) = new_leader().await;
     let raft_statuses = node.raft_statuses();
     node.propose(Recorder::UNKNOWN.to_vec()).await.unwrap_err();
 
@@ -101,8 +97,7 @@ async fn status_stream_ends_with_stop_reason() {
 
 #[tokio::test]
 async fn shut_down_node_reports_stopped() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (_directory, node, _) = new_leader().await;
 
     node.shutdown().await;
     node.shutdown().await;
@@ -113,8 +108,7 @@ async fn shut_down_node_reports_stopped() {
 
 #[tokio::test]
 async fn log_of_another_node_is_rejected() {
-    let directory = tempfile::tempdir().unwrap();
-    let (node, _) = leader(options(directory.path())).await;
+    let (directory, node, _) = new_leader().await;
     node.shutdown().await;
 
     let refused = RaftNode::open(RaftOptions::new(NodeId(2), directory.path()), Recorder::new()).await;
@@ -143,17 +137,17 @@ async fn checkpoint_is_deferred_while_disk_is_full() {
             RaftOptions { checkpoint_every: 20, files: Arc::new(files.clone()), ..options(directory.path()) };
         files.fill_up(full);
         let (node, machine) = leader(often).await;
-        let (sees, written) = (directory.path().join("checkpoints"), |n| format!("command {n}"));
 
-        propose_many(&node, (0..100).map(written)).await;
+        propose_many(&node, 0..100).await;
 
         assert_eq!(node.raft_status().stopped, None, "{full:?}");
         files.clear_up();
-        propose_many(&node, (100..200).map(written)).await;
+        propose_many(&node, 100..200).await;
         until(&node, |raft_status| raft_status.snapshot.is_some()).await;
         assert_eq!(machine.commands().len(), 200);
         node.shutdown().await;
-        assert_eq!(fs::read_dir(sees).unwrap().count(), 1, "a temporary file remains");
+        let checkpoints = fs::read_dir(directory.path().join("checkpoints")).unwrap();
+        assert_eq!(checkpoints.count(), 1, "a temporary file remains");
     }
 }
 
@@ -161,7 +155,7 @@ async fn checkpoint_is_deferred_while_disk_is_full() {
 async fn checkpointed(directory: &Path) -> PathBuf {
     let often = RaftOptions { checkpoint_every: 20, keep_entries: 0, ..options(directory) };
     let (node, _) = leader(often).await;
-    propose_many(&node, (0..100).map(|n| format!("command {n}"))).await;
+    propose_many(&node, 0..100).await;
     until(&node, |raft_status| raft_status.snapshot.is_some()).await;
     node.0.raft.wait(None).metrics(|metrics| metrics.purged.is_some(), "purged").await.unwrap();
     node.shutdown().await;
@@ -188,22 +182,6 @@ async fn corrupt_checkpoint_is_rejected() {
     };
     assert_eq!(path, file);
     assert_eq!(machine.commands(), [b""; 0]);
-}
-
-#[tokio::test]
-async fn truncated_checkpoint_is_rejected() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = checkpointed(directory.path()).await;
-    let bytes = fs::read(&file).unwrap();
-    fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
-
-    let refused = RaftNode::open(options(directory.path()), Recorder::new()).await;
-
-    assert!(
-        matches!(refused, Err(OpenError::Checkpoint(CheckpointError::Database { source: Damaged(_), .. }))),
-        "{:?}",
-        refused.err()
-    );
 }
 
 #[tokio::test]

@@ -11,10 +11,9 @@ use futures_util::StreamExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::testing::{Cluster, Keep};
+use crate::testing::{ALL, Cluster, Keep};
 use crate::{ElectionTiming, Offload, Pace, RaftNode, draw_from_seed};
 
-const ALL: [u64; 3] = [1, 2, 3];
 const IDLE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]

@@ -6,19 +6,7 @@ use blixard_core::ports::consensus::{Consensus as _, LinearizeError, ProposeErro
 use blixard_core::ports::peer::PeerCall;
 use blixard_model::NodeId;
 
-use crate::testing::{Cluster, Keep, Killed, until};
-
-const ALL: [u64; 3] = [1, 2, 3];
-
-#[tokio::test]
-async fn followers_apply_leaders_commands() {
-    let cluster = Cluster::of_three().await;
-
-    cluster.propose_many(&ALL, 0..50).await;
-
-    assert_eq!(cluster.agree(&ALL).await.len(), 50);
-    cluster.shutdown().await;
-}
+use crate::testing::{ALL, Cluster, Keep, Killed, until};
 
 #[tokio::test]
 async fn follower_redirects_to_leader() {
@@ -54,7 +42,7 @@ async fn leader_failover_keeps_acknowledged_commands() {
     cluster.propose_many(&[2, 3], 20..40).await;
     cluster.restart(1, killed).await;
 
-    let expected: Vec<_> = (0..40).map(|n| format!("command {n}").into_bytes()).collect();
+    let expected: Vec<_> = (0..40).map(|number| format!("command {number}").into_bytes()).collect();
     assert_eq!(cluster.agree(&ALL).await, expected);
     cluster.shutdown().await;
 }
@@ -143,8 +131,8 @@ async fn lossy_links_lose_no_commands() {
 #[tokio::test]
 async fn lease_read_sees_acknowledged_writes() {
     let cluster = Cluster::of_three().await;
-    for n in 0..20 {
-        cluster.propose_many(&ALL, n..=n).await;
+    for number in 0..20 {
+        cluster.propose_many(&ALL, number..=number).await;
         let leader = cluster.leader_among(&ALL).await;
         let read_at = cluster.node(leader).linearize_by_lease().await.unwrap();
         assert!(Some(read_at) >= cluster.node(leader).raft_status().last_log);

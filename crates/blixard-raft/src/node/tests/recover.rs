@@ -6,8 +6,8 @@ use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_model::NodeId;
 
 use super::options;
-use crate::node::open::{LOG_FILE, OpenError};
-use crate::node::recover::{ForceSingleVoterError, stand_alone_on};
+use crate::node::open::LOG_FILE;
+use crate::node::recover::ForceSingleVoterError;
 use crate::testing::{Cluster, Keep, Killed, Recorder, until};
 use crate::{RaftNode, RaftOptions};
 
@@ -34,14 +34,9 @@ fn force_single_voter(
     command: Option<&[u8]>,
 ) -> (Result<(), ForceSingleVoterError>, Vec<Vec<u8>>) {
     let machine = Recorder::new();
-    let disk = left.disk.clone();
-    let decided = command.map(<[u8]>::to_vec);
-    let done = stand_alone_on(
-        &member(number, left),
-        machine.as_ref(),
-        |_| decided,
-        move |_| Ok::<_, OpenError>(Box::new(disk)),
-    );
+    let disk = Box::new(left.disk.clone());
+    let decide = |_: u64| command.map(<[u8]>::to_vec);
+    let done = RaftNode::force_single_voter_on(&member(number, left), machine.as_ref(), decide, disk);
     (done, machine.commands())
 }
 
@@ -101,14 +96,12 @@ async fn recovery_can_be_repeated() {
 #[test]
 fn recovery_without_log_fails() {
     let directory = tempfile::tempdir().unwrap();
-    let refused =
-        RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), |_| None);
-    assert_matches!(refused, Err(ForceSingleVoterError::NoLog(_)));
+    let recover =
+        || RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), |_| None);
+    assert_matches!(recover(), Err(ForceSingleVoterError::NoLog(_)));
 
     let empty = directory.path().join(LOG_FILE);
     std::fs::write(&empty, "").unwrap();
-    let refused =
-        RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), |_| None);
-    assert_matches!(refused, Err(ForceSingleVoterError::NoLog(_)));
+    assert_matches!(recover(), Err(ForceSingleVoterError::NoLog(_)));
     assert_eq!(std::fs::metadata(empty).unwrap().len(), 0, "the empty file was initialised as a log");
 }

@@ -11,12 +11,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::testing::{Cluster, Files, Full, Recorder, until};
+use crate::testing::{ALL, Cluster, Files, Full, Recorder, until};
 use crate::types::{SnapshotMeta, Vote, log_id};
 use crate::wire::{self, Route};
 use crate::{RaftNode, RaftOptions, checkpoint};
-
-const ALL: [u64; 3] = [1, 2, 3];
 
 fn often(options: &mut RaftOptions) {
     options.checkpoint_every = 25;
@@ -28,11 +26,14 @@ async fn leave_behind(cluster: &Cluster) {
     cluster.cut_off(3);
     let last = cluster.node(3).raft_status().last_log.unwrap().index;
     cluster.propose_many(&[1, 2], 0..100).await;
-    let purged = |index: Option<u64>| index.is_some_and(|index| index > last);
     for number in [1, 2] {
-        let wait = cluster.node(number).raft().wait(None);
-        wait.metrics(|metrics| purged(metrics.purged.map(|id| id.index)), "purged").await.unwrap();
+        until_purged_beyond(cluster.node(number), last).await;
     }
+}
+
+async fn until_purged_beyond(node: &RaftNode, index: u64) {
+    let wait = node.raft().wait(None);
+    wait.metrics(|metrics| metrics.purged.is_some_and(|id| id.index > index), "purged").await.unwrap();
 }
 
 #[tokio::test]
@@ -103,15 +104,13 @@ async fn follower_with_hung_disk_does_not_block_purge() {
     })
     .await;
     let leader = cluster.leader_among(&ALL).await;
-    let (hangs, well) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    let (hangs, healthy) = (1 + leader % 3, 1 + (leader + 1) % 3);
     let last = cluster.node(hangs).raft_status().last_log.unwrap().index;
     cluster.disk(hangs).hold_syncs();
 
-    cluster.propose_many(&[leader, well], 0..100).await;
+    cluster.propose_many(&[leader, healthy], 0..100).await;
 
-    let purged = |index: Option<u64>| index.is_some_and(|index| index > last + 10);
-    let wait = cluster.node(leader).raft().wait(None);
-    wait.metrics(|metrics| purged(metrics.purged.map(|id| id.index)), "purged").await.unwrap();
+    until_purged_beyond(cluster.node(leader), last + 10).await;
     cluster.disk(hangs).let_syncs_go();
     assert_eq!(cluster.agree(&ALL).await.len(), 100);
     cluster.shutdown().await;

@@ -32,7 +32,7 @@ fn power_loss_during_compaction_loses_nothing() {
     let model = Model::of(&open(&sparse.after_a_crash(Keep::Nothing)).unwrap());
     for steps in 0.. {
         let disk = sparse.after_a_crash(Keep::Nothing);
-        let done = open(&Failing { disk: disk.clone(), left: Arc::new(Mutex::new(steps)) }).is_ok();
+        let done = open(&Failing::after(steps, &disk)).is_ok();
         for keep in [Keep::Nothing, Keep::Some(steps * 0x9e37_79b9 + 1)] {
             assert!(Model::of(&open(&disk.after_a_crash(keep)).unwrap()).same(&model), "step {steps}");
         }
@@ -42,39 +42,11 @@ fn power_loss_during_compaction_loses_nothing() {
     }
 }
 
-/// A full disk on which all free pages are holes: only the headers and the ring can be written.
-#[derive(Debug, Clone)]
-struct Holes(Disk);
-
-impl DiskFile for Holes {
-    fn size(&self) -> io::Result<u64> {
-        DiskFile::size(&self.0)
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
-    }
-
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if offset > DATABASE as u64 {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        self.0.write(offset, bytes)
-    }
-
-    fn set_size(&self, size: u64) -> io::Result<()> {
-        self.0.set_size(size)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.0.sync()
-    }
-}
-
 #[test]
 fn log_opens_when_compaction_lacks_space() {
     let (disk, _) = after_a_backlog(203);
-    let log = open(&Holes(disk)).unwrap();
+    // All free pages are holes on a full disk, so only the headers and the ring can be written.
+    let log = open(&Failing { offset_max: DATABASE as u64, ..Failing::after(u64::MAX, &disk) }).unwrap();
     log.commit(&[put(204, 100)]).unwrap();
     assert_eq!(indexes(&log), [201, 202, 203, 204]);
 }

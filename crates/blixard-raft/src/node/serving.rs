@@ -13,9 +13,9 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 
-use crate::node::RaftNode;
+use super::RaftNode;
 use crate::types::{TypeConfig, Vote};
-use crate::{checkpoint, wire};
+use crate::wire;
 
 impl PeerEndpoint for RaftNode {
     fn append(&self, messages: ReceivedMessages) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
@@ -26,18 +26,9 @@ impl PeerEndpoint for RaftNode {
         let requests = {
             let refusal = Arc::clone(&refusal);
             messages.scan((), move |(), message| {
-                let request = match message {
-                    Ok(message) => wire::read_request(this, message),
-                    Err(gone) => Err(gone.into()),
-                };
-                let taken = match request {
-                    Ok(request) => Some(request),
-                    Err(refused) => {
-                        *refusal.lock() = Some(refused);
-                        None
-                    }
-                };
-                std::future::ready(taken)
+                let request =
+                    message.map_err(PeerRefusal::from).and_then(|message| wire::read_request(this, message));
+                std::future::ready(request.map_err(|refused| *refusal.lock() = Some(refused)).ok())
             })
         };
         let answers = self.raft().stream_append(requests).map(move |answer| match answer {
@@ -55,7 +46,16 @@ impl PeerEndpoint for RaftNode {
                 PeerCall::Vote | PeerCall::PreVote | PeerCall::TransferLeadership if !node.is_admitted() => {
                     Err(PeerRefusal::NotAdmitted)
                 }
-                PeerCall::Heartbeat => node.answer_heartbeat(message).await,
+                PeerCall::Heartbeat => {
+                    let request: AppendEntriesRequest<TypeConfig> =
+                        wire::read_request(node.number(), message)?;
+                    let answer = node
+                        .raft()
+                        .append_entries(request)
+                        .await
+                        .map_err(|error| node.refuse_error(error))?;
+                    Ok(wire::answer(&answer)?)
+                }
                 PeerCall::Vote => {
                     let request = node.read_vote_request(message).await?;
                     let answer = node.raft().vote(request).await;
@@ -82,17 +82,10 @@ impl PeerEndpoint for RaftNode {
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let node = self.clone();
         async move {
-            let head = match chunks.next().await {
-                Some(Ok(head)) => head,
-                Some(Err(gone)) => return Err(gone.into()),
-                None => {
-                    return Err(PeerRefusal::BadMessage {
-                        reason: "the snapshot stream is empty".to_owned(),
-                    });
-                }
-            };
+            let empty = || PeerRefusal::BadMessage { reason: "the snapshot stream is empty".to_owned() };
+            let head = chunks.next().await.ok_or_else(empty)??;
             let vote: Vote = wire::read_request(node.number(), head)?;
-            let (meta, body) = checkpoint::receive(node.checkpoints(), chunks).await?;
+            let (meta, body) = node.0.checkpoints.receive(chunks).await?;
             let snapshot = Snapshot { meta, snapshot: body };
             let installed = node.raft().install_full_snapshot(vote, snapshot).await;
             let answer = installed.map_err(|fatal| node.refuse(&fatal))?;
@@ -108,12 +101,6 @@ impl RaftNode {
         // If the vote changes before openraft handles the request, it treats a transfer as an ordinary election.
         let local_vote = self.raft().with_raft_state(|state| *state.vote_ref()).await;
         Ok(candidacy.into_request(local_vote.map_err(|fatal| self.refuse(&fatal))?))
-    }
-
-    async fn answer_heartbeat(&self, message: Bytes) -> Result<Bytes, PeerRefusal> {
-        let request: AppendEntriesRequest<TypeConfig> = wire::read_request(self.number(), message)?;
-        let answer = self.raft().append_entries(request).await.map_err(|error| self.refuse_error(error))?;
-        Ok(wire::answer(&answer)?)
     }
 
     fn refuse(&self, fatal: &Fatal<TypeConfig>) -> PeerRefusal {
