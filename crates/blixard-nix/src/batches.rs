@@ -12,23 +12,16 @@ pub(crate) fn batches<T>(items: &[T], text: impl Fn(&T) -> &str) -> Vec<&[T]> {
     let mut runs = Vec::new();
     let mut rest = items;
     while !rest.is_empty() {
-        let (run, next) = rest.split_at(fitting(rest, &text));
+        let mut used = 0;
+        let fitting = rest.iter().take_while(|item| {
+            used += text(item).len() + ARGUMENT_OVERHEAD;
+            used <= ARGUMENT_BUDGET
+        });
+        let (run, next) = rest.split_at(fitting.count().max(1));
         runs.push(run);
         rest = next;
     }
     runs
-}
-
-fn fitting<T>(items: &[T], text: &impl Fn(&T) -> &str) -> usize {
-    let mut used = 0;
-    let within = items
-        .iter()
-        .take_while(|item| {
-            used += text(item).len() + ARGUMENT_OVERHEAD;
-            used <= ARGUMENT_BUDGET
-        })
-        .count();
-    within.max(1)
 }
 
 #[cfg(test)]
@@ -37,7 +30,7 @@ mod tests {
 
     #[test]
     fn batches_preserve_items_and_order() {
-        let items: Vec<String> = (0..10_000).map(|n| format!("/nix/store/{n:060}")).collect();
+        let items: Vec<String> = (0..10_000).map(|number| format!("/nix/store/{number:060}")).collect();
         let runs = batches(&items, String::as_str);
         assert!(runs.len() > 1);
         assert_eq!(runs.concat(), items);

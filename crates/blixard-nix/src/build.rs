@@ -14,7 +14,7 @@ use crate::cli::BuildLimits;
 use crate::command::{NixCommand, SandboxProfile};
 use crate::internal_json::{Fault, Interpreter};
 use crate::query::StoreQueries;
-use crate::upload_spool::SpaceOf;
+use crate::upload_spool::space;
 
 /// The headings in Nix's build error message at which the summary ends. The output paths and log lines below them are
 /// reported separately.
@@ -38,8 +38,6 @@ pub(crate) struct Client<'a> {
     pub(crate) profile: &'a SandboxProfile,
     pub(crate) limits: &'a BuildLimits,
     pub(crate) caches: &'a Caches,
-    /// Measures the file system that contains a directory.
-    pub(crate) space: SpaceOf,
 }
 
 /// Builds all outputs of the derivations. After a failure, independent derivations are still built.
@@ -74,8 +72,7 @@ async fn build_batch(
         .args(["build", "--no-link", "--keep-going"])
         .args(settings(client.limits))
         .args(client.caches.arguments())
-        .args(["--extra-experimental-features", "nix-command flakes"])
-        .args(["--log-format", "internal-json"])
+        .with_flakes_and_json_log()
         .args(drvs.iter().map(|drv| format!("{drv}^*")));
     let mut nix_log = Interpreter::default();
     let running = command.run_sandboxed(client.profile, |line| {
@@ -86,19 +83,23 @@ async fn build_batch(
     let finished = tokio::select! {
         finished = running => finished.map_err(command_error)?,
         // Returning kills the Nix client process. nix-daemon then cancels the build and removes its files.
-        left = disk_runs_out(client.space) => return Err(BuildError::DiskFull { mib: left.free >> 20 }),
+        left = disk_runs_out() => return Err(BuildError::DiskFull { mib: left.free >> 20 }),
     };
     if !finished.status.success() {
         return Err(failure(&nix_log).unwrap_or_else(|| {
             command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())).into()
         }));
     }
-    check_outputs(queries, &command, drvs).await
+    let outputs = queries.outputs(drvs).await?;
+    if let Some(path) = queries.missing(outputs).await?.first() {
+        return Err(command.unexpected(format!("exit status 0, but {path} is not in the store")).into());
+    }
+    Ok(())
 }
 
 /// Returns once the Nix store's disk is almost full. Nix does not limit a build's size, and servers and guests share
 /// the disk.
-pub(crate) async fn disk_runs_out(space: SpaceOf) -> Space {
+pub(crate) async fn disk_runs_out() -> Space {
     loop {
         // A failed measurement does not stop the build.
         if let Ok(space) = space(Path::new(STORE_DIR))
@@ -135,33 +136,17 @@ fn command_error(error: NixCommandError) -> BuildError {
     }
 }
 
-/// Verifies that the build's outputs are in the Nix store.
-async fn check_outputs(
-    queries: StoreQueries<'_>,
-    command: &NixCommand,
-    drvs: &[StorePath],
-) -> Result<(), BuildError> {
-    let outputs = queries.outputs(drvs).await?;
-    match queries.missing(outputs).await?.first() {
-        Some(path) => {
-            let reason = format!("exit status 0, but {path} is not in the store");
-            Err(command.unexpected(reason).into())
-        }
-        None => Ok(()),
-    }
-}
-
 /// Returns the first Nix error that names a derivation. With `--keep-going`, the errors of its dependents follow it.
 fn failure(nix_log: &Interpreter) -> Option<BuildError> {
     nix_log.faults().iter().find_map(|fault| {
         // Matches "building of '…' timed out after 5 seconds" and "… of silence"; Nix 2.34 prints only the middle part.
         // Only the summary is searched, because the builder's log may contain the same words.
-        if words(fault).lines().any(|line| line.contains("timed out after ") && line.contains(" seconds")) {
+        if summary(fault).lines().any(|line| line.contains("timed out after ") && line.contains(" seconds")) {
             let drv = fault.drv.as_ref().map(ToString::to_string);
-            return Some(BuildError::TimeLimit { drv, message: words(fault) });
+            return Some(BuildError::TimeLimit { drv, message: summary(fault) });
         }
         let drv = fault.drv.as_ref()?;
-        let (message, log_tail) = (words(fault), nix_log.log_tail(drv));
+        let (message, log_tail) = (summary(fault), nix_log.log_tail(drv));
         let last = log_tail.iter().rev().take(STDERR_TAIL).map(String::as_str);
         if let Some(line) = last.chain(message.lines()).find(|line| line.contains(NO_SPACE)) {
             return Some(BuildError::NoSpace { drv: drv.to_string(), said: line.trim().to_owned() });
@@ -170,7 +155,7 @@ fn failure(nix_log: &Interpreter) -> Option<BuildError> {
     })
 }
 
-fn words(fault: &Fault) -> String {
+fn summary(fault: &Fault) -> String {
     let reported = |line: &&str| !LISTS.iter().any(|list| line.starts_with(list));
     let lines: Vec<&str> = fault.message.lines().take_while(reported).collect();
     lines.join("\n")

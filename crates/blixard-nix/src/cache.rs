@@ -131,7 +131,7 @@ impl SourceCache {
 
     /// Ends an evaluation that has used these VMs, and queues their checks.
     pub(crate) async fn finish(self: &Arc<Self>, vms: Vec<Wanted>, is_preview: bool) {
-        self.blocking(|this| this.cache.files.trim()).await;
+        self.blocking(|source| source.cache.files.trim()).await;
         if vms.is_empty() {
             return;
         }
@@ -152,8 +152,8 @@ impl SourceCache {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Option<T> {
-        let this = Arc::clone(self);
-        tokio::task::spawn_blocking(move || work(&this)).await.ok()
+        let source = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&source)).await.ok()
     }
 }
 

@@ -26,9 +26,9 @@ use crate::evaluate::{self, Evaluation, FlakeCall, Process};
 use crate::inputs::{self, Fetcher};
 use crate::query::StoreQueries;
 use crate::released::ReleasedPaths;
-use crate::roots::RootsDir;
+use crate::roots::{RootsDir, hold};
 use crate::upload_spool::{SpoolRoot, space};
-use crate::{closure, garbage, hold, outputs};
+use crate::{closure, garbage, outputs};
 
 /// Default directory for GC roots. Symlinks below `gcroots` are roots without being registered.
 pub const DEFAULT_ROOTS: &str = "/nix/var/nix/gcroots/blixard";
@@ -201,7 +201,7 @@ impl NixCli {
         };
         let network = if options.evaluation.allow_network { Network::Host } else { Network::None };
         Self {
-            spool: SpoolRoot::new(options.nix.clone(), options.uploads, options.sources.upload_max),
+            spool: Arc::new(SpoolRoot::new(options.nix.clone(), options.uploads, options.sources.upload_max)),
             nix: options.nix,
             nix_store: options.nix_store,
             roots: RootsDir::new(options.roots),
@@ -255,12 +255,14 @@ impl NixCli {
             caches: Caches::of_machine(&self.nix).await,
         })
     }
-}
 
-impl NixCli {
     /// Creates the fetcher of Git repositories, which shares the sandboxes for inputs and evaluations.
     pub fn git(&self) -> crate::Git {
-        crate::Git::new(self.nix.clone(), self.fetching.clone(), self.evaluation.clone())
+        crate::Git {
+            nix: self.nix.clone(),
+            fetching: self.fetching.clone(),
+            evaluation: self.evaluation.clone(),
+        }
     }
 }
 
@@ -289,8 +291,10 @@ impl FlakeEvaluator for NixCli {
         let fresh = BatchSizer::new(evaluate::jobs(&self.evaluation_limits), self.evaluation.limits.time_ms);
         let sizer = history().recall(&flake_id, fresh);
         let _pause = self.cache.as_ref().map(|cache| cache.queue.pause());
-        let cache =
-            self.cache.as_ref().filter(|_| uses_cache).map(|cache| cache.of_source(&flake_id, &source));
+        let cache = match &self.cache {
+            Some(cache) if uses_cache => Some(cache.of_source(&flake_id, &source)),
+            _ => None,
+        };
         let verdicts = Verdicts::default();
         let call = self.flake_call(source).await?;
         let progress = evaluate::filtered(progress, call.caches.clone());
@@ -358,7 +362,7 @@ impl UploadSpool for NixCli {
 impl NixStore for NixCli {
     async fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> Result<(), BuildError> {
         let caches = &Caches::of_machine(&self.nix).await;
-        let client = Client { nix: &self.nix, profile: &self.client, limits: &self.builds, caches, space };
+        let client = Client { nix: &self.nix, profile: &self.client, limits: &self.builds, caches };
         build::build(client, self.queries(), drvs, &progress).await
     }
 
@@ -396,10 +400,11 @@ impl NixStore for NixCli {
         let missing =
             self.queries().missing(paths.clone()).await.map_err(io::Error::other).map_err(refused)?;
         if let Some((name, path)) = roots.iter().find(|(_, path)| missing.first() == Some(path)) {
-            return Err(self.roots.error("add", &name.0, hold::gone(path)));
+            let gone = io::Error::new(io::ErrorKind::NotFound, format!("{path} is not in the store"));
+            return Err(self.roots.error("add", &name.0, gone));
         }
         self.roots.add(roots).await?;
-        hold::hold(&self.nix, &paths).await.map_err(refused)
+        hold(&self.nix, &paths).await.map_err(refused)
     }
 
     async fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {

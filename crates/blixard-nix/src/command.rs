@@ -62,17 +62,15 @@ impl NixCommand {
         self
     }
 
+    /// Enables flakes, and the log format that [`Interpreter`] reads.
+    pub(crate) fn with_flakes_and_json_log(self) -> Self {
+        self.args(["--extra-experimental-features", "nix-command flakes", "--log-format", "internal-json"])
+    }
+
     /// Runs the command through nix-daemon, if it is listening. A garbage collector run by this sandboxed service could
     /// not see home directories, and would remove the GC roots that point there.
     pub(crate) fn by_daemon(mut self) -> Self {
         self.by_daemon = UnixStream::connect(DAEMON_SOCKET).is_ok();
-        self
-    }
-
-    /// Limits the bytes read from standard output.
-    #[cfg(test)]
-    pub(crate) fn stdout_max(mut self, bytes: usize) -> Self {
-        self.stdout_max = bytes;
         self
     }
 
@@ -84,10 +82,21 @@ impl NixCommand {
     ) -> Result<Finished, NixCommandError> {
         tracing::debug!(command = self.label, "starting");
         let mut child = self.start()?;
-        let stdout = child.stdout.take();
-        let stderr = child.stderr.take();
-        let (stdout, ()) =
-            tokio::try_join!(self.read_output(stdout), self.read_lines(stderr, &mut on_line),)?;
+        let mut stdout = Vec::new();
+        let collect = |bytes: &[u8]| {
+            if stdout.len() + bytes.len() > self.stdout_max {
+                return Err(self.unexpected(format!("more than {} bytes", self.stdout_max)));
+            }
+            stdout.extend_from_slice(bytes);
+            Ok(())
+        };
+        let mut splitter = LineSplitter::default();
+        let split = |bytes: &[u8]| {
+            splitter.push(bytes, &mut on_line);
+            Ok(())
+        };
+        tokio::try_join!(self.read(child.stdout.take(), collect), self.read(child.stderr.take(), split))?;
+        splitter.finish(&mut on_line);
         let status = child.wait().await.map_err(|cause| self.io(cause))?;
         tracing::debug!(command = self.label, %status, "ended");
         Ok(Finished { status, stdout })
@@ -119,41 +128,19 @@ impl NixCommand {
             .map_err(|cause| NixCommandError::Start { program: self.program_name(), cause })
     }
 
-    async fn read_output(&self, stream: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>, NixCommandError> {
-        let Some(mut stream) = stream else {
-            return Ok(Vec::new());
-        };
-        let mut output = Vec::new();
-        let mut chunk = vec![0; CHUNK];
-        loop {
-            let count = stream.read(&mut chunk).await.map_err(|cause| self.io(cause))?;
-            let Some(read) = chunk.get(..count).filter(|read| !read.is_empty()) else {
-                return Ok(output);
-            };
-            if output.len() + read.len() > self.stdout_max {
-                return Err(self.unexpected(format!("more than {} bytes", self.stdout_max)));
-            }
-            output.extend_from_slice(read);
-        }
-    }
-
-    async fn read_lines(
+    /// Passes the stream to `on_chunk` until it ends.
+    async fn read(
         &self,
         stream: Option<impl AsyncRead + Unpin>,
-        on_line: &mut (impl FnMut(&[u8]) + Send),
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), NixCommandError>,
     ) -> Result<(), NixCommandError> {
-        let Some(mut stream) = stream else {
-            return Ok(());
-        };
-        let mut splitter = LineSplitter::default();
+        let Some(mut stream) = stream else { return Ok(()) };
         let mut chunk = vec![0; CHUNK];
         loop {
-            let count = stream.read(&mut chunk).await.map_err(|cause| self.io(cause))?;
-            let Some(read) = chunk.get(..count).filter(|read| !read.is_empty()) else {
-                splitter.finish(on_line);
-                return Ok(());
-            };
-            splitter.push(read, on_line);
+            match stream.read(&mut chunk).await.map_err(|cause| self.io(cause))? {
+                0 => return Ok(()),
+                count => on_chunk(chunk.split_at(count).0)?,
+            }
         }
     }
 

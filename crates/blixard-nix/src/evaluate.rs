@@ -3,14 +3,12 @@
 //! Runs Nix, and finds the VMs that cause a failure. Out of scope: validating specs.
 
 mod call;
-mod existing;
 mod expression;
 mod messages;
 mod outcome;
 mod parallel;
 mod printed;
 mod process;
-mod recall;
 mod reuse;
 
 use std::sync::Arc;
@@ -22,6 +20,7 @@ use blixard_core::ports::nix::{
     EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, NixCommandError, NixProgress, PartialResult,
     PartialSink, ProgressSink, Selection,
 };
+use blixard_model::nix_string;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -39,13 +38,17 @@ pub(crate) use expression::Wanted;
 pub(crate) use messages::filtered;
 pub(crate) use parallel::jobs;
 pub(crate) use process::Process;
-pub(crate) use recall::recall;
+pub(crate) use reuse::recall;
 
 /// Maximum number of failing VMs to report. A few are enough to show a shared error.
 const CULPRITS_MAX: usize = 5;
 
 /// Timeout for finding out which VMs make a flake's evaluation fail. The evaluation has already failed by then.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
+
+const EXISTING: &str = include_str!("evaluate/existing.nix");
+/// After this time, the error about a missing guest is reported without the names of the existing ones.
+const EXISTING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Evaluates the selected VMs of one flake.
 pub(crate) struct Evaluation<'a> {
@@ -161,10 +164,9 @@ impl Evaluation<'_> {
         if let Some(json) = self.recall(&apply, progress).await {
             return Ok(printed::listing(json.as_bytes())?);
         }
-        let named = if let Listing::Named(wanted) | Listing::NamedWithOthers(wanted) = listing {
-            Some(wanted)
-        } else {
-            None
+        let named = match listing {
+            Listing::Named(wanted) | Listing::NamedWithOthers(wanted) => Some(wanted),
+            Listing::All | Listing::AllWithConfigurations => None,
         };
         let (json, messages) = self.print_recorded(&apply, named, progress).await?;
         let listed = printed::listing(&json)?;
@@ -225,6 +227,24 @@ impl Evaluation<'_> {
         Ok(())
     }
 
+    /// Adds the guests that the flake does have to an error about a missing one.
+    ///
+    /// Uses a separate process, because a configuration that was not selected may fail in a way that Nix cannot catch.
+    async fn with_existing(&self, mut error: EvaluateError) -> EvaluateError {
+        let (wanted, existing) = match &mut error {
+            EvaluateError::NoMicrovms { existing } => ("", existing),
+            EvaluateError::NoSuchVm { attribute, existing, .. } => (attribute.as_str(), existing),
+            _ => return error,
+        };
+        let apply = format!("({EXISTING}) {}", nix_string(wanted));
+        if let Ok(Ok(json)) =
+            tokio::time::timeout(EXISTING_TIMEOUT, self.process.print(&apply, Trace::Short, &silent())).await
+        {
+            *existing = serde_json::from_slice(&json).unwrap_or_default();
+        }
+        error
+    }
+
     /// After evaluating several VMs in one process has failed, finds the failing VMs and their errors. On timeout,
     /// reports those found so far.
     async fn diagnose(&self, wanted: Option<Vec<Wanted>>, nix_log: &Interpreter) -> EvaluateError {
@@ -263,35 +283,25 @@ impl Evaluation<'_> {
     /// Evaluates one VM and returns its error, if any.
     async fn alone(&self, wanted: &Wanted) -> Result<Option<Culprit>, EvaluateError> {
         let apply = self.process.call.describing(std::slice::from_ref(wanted));
-        match self.process.print(&apply, Trace::Full, &silent()).await {
-            Ok(_) => Ok(None),
-            Err(Failure::Other(error)) => Err(error),
-            Err(Failure::Flake(nix_log)) => {
-                match Culprit::new(Some(wanted.attribute()), &nix_log, self.process.call) {
-                    Some(culprit) => Ok(Some(culprit)),
-                    None => self.alone_without_trace(wanted).await.map(Some),
-                }
-            }
+        let culprit =
+            |nix_log: &Interpreter| Culprit::new(Some(wanted.attribute()), nix_log, self.process.call);
+        let traced = match self.process.print(&apply, Trace::Full, &silent()).await {
+            Ok(_) => return Ok(None),
+            Err(Failure::Other(error)) => return Err(error),
+            Err(Failure::Flake(nix_log)) => culprit(&nix_log),
+        };
+        if traced.is_some() {
+            return Ok(traced);
         }
-    }
-
-    /// Evaluates one VM again without `--show-trace`, for errors that are too long to parse. The trace of a stack
-    /// overflow has 10,000 frames.
-    async fn alone_without_trace(&self, wanted: &Wanted) -> Result<Culprit, EvaluateError> {
-        let apply = self.process.call.describing(std::slice::from_ref(wanted));
-        let attribute = wanted.attribute();
-        match self.process.print(&apply, Trace::Short, &silent()).await {
-            Err(Failure::Flake(nix_log)) => {
-                Ok(Culprit::new(Some(attribute.clone()), &nix_log, self.process.call)
-                    .unwrap_or_else(|| Culprit::unexplained(attribute)))
-            }
+        // The error was too long to parse. The trace of a stack overflow has 10,000 frames.
+        let untraced = match self.process.print(&apply, Trace::Short, &silent()).await {
+            Err(Failure::Flake(nix_log)) => culprit(&nix_log),
             // Even without a stack trace, Nix's output has no usable error message, so only the failing VM's name can
             // be reported.
-            Err(Failure::Other(EvaluateError::Command(NixCommandError::Failed { .. }))) | Ok(_) => {
-                Ok(Culprit::unexplained(attribute))
-            }
-            Err(Failure::Other(error)) => Err(error),
-        }
+            Err(Failure::Other(EvaluateError::Command(NixCommandError::Failed { .. }))) | Ok(_) => None,
+            Err(Failure::Other(error)) => return Err(error),
+        };
+        Ok(Some(untraced.unwrap_or_else(|| Culprit::unexplained(wanted.attribute()))))
     }
 
     /// Lists the flake's VMs. Fails if the flake itself cannot be read.
@@ -305,7 +315,7 @@ impl Evaluation<'_> {
 }
 
 pub(crate) fn silent() -> ProgressSink {
-    std::sync::Arc::new(|_: NixProgress| ())
+    Arc::new(|_: NixProgress| ())
 }
 
 #[cfg(test)]

@@ -85,10 +85,9 @@ async fn dead_paths(
         let links: BTreeSet<String> =
             without.iter().map(|name| dir.join(&name.0).to_string_lossy().into_owned()).collect();
         let roots = queries.all_roots().await?;
-        let (going, staying): (Vec<_>, Vec<_>) =
-            roots.into_iter().partition(|(link, _)| links.contains(link));
-        targets.extend(going.into_iter().map(|(_, path)| path));
-        let needed = requisites(queries, staying.into_iter().map(|(_, path)| path).collect()).await?;
+        let (dropped, kept): (Vec<_>, Vec<_>) = roots.into_iter().partition(|(link, _)| links.contains(link));
+        targets.extend(dropped.into_iter().map(|(_, path)| path));
+        let needed = requisites(queries, kept.into_iter().map(|(_, path)| path).collect()).await?;
         dead.extend(
             requisites(queries, targets.iter().cloned().collect()).await?.difference(&needed).cloned(),
         );

@@ -27,27 +27,73 @@ const SSH: &str = "ssh -F /dev/null -o IdentityFile=\"$KEY\" -o IdentitiesOnly=y
     -o BatchMode=yes -o ConnectTimeout=15 -o ServerAliveInterval=10";
 const CREDENTIAL_HELPER: &str = "!helper() { cat \"$LOGIN\"; }; helper";
 
+const INPUT_HINT: &str =
+    "check that the input's revision is pushed, and that the credential may read its repository";
+
 #[derive(Debug)]
 pub struct Git {
-    nix: PathBuf,
-    fetching: SandboxProfile,
-    evaluation: SandboxProfile,
-}
-
-impl Git {
-    pub(crate) fn new(nix: PathBuf, fetching: SandboxProfile, evaluation: SandboxProfile) -> Self {
-        Self { nix, fetching, evaluation }
-    }
+    pub(crate) nix: PathBuf,
+    /// It has a network.
+    pub(crate) fetching: SandboxProfile,
+    pub(crate) evaluation: SandboxProfile,
 }
 
 #[async_trait]
 impl GitFetcher for Git {
     async fn fetch(&self, order: FetchOrder) -> Result<Fetched, Obstacle> {
-        fetch(&self.nix, &self.fetching, &order).await
+        let policy = &order.policy;
+        let remote = policy.remote().ok_or_else(|| internal("the URL is invalid"))?;
+        let known: Vec<String> = order.known.iter().map(ToString::to_string).collect();
+        let arguments = [
+            "-c".to_owned(),
+            include_str!("git/fetch.sh").to_owned(),
+            "sh".to_owned(),
+            self.nix.display().to_string(),
+            policy.url.clone(),
+            policy.branch.clone(),
+            order.ancestor.as_ref().map_or_default(ToString::to_string),
+            (policy.max_size_mib << 20).to_string(),
+            known.join(" "),
+            // Over HTTPS, only the probe has a short timeout for a server that does not respond.
+            if order.expects_known || !remote.is_ssh { "probes" } else { "" }.to_owned(),
+        ];
+        let stdout = with_credential(
+            NixCommand::new(Path::new("/bin/sh"), "git").args(arguments),
+            &self.fetching,
+            &order,
+        )
+        .await?;
+        let fetched = Printed(&stdout).fetched(&order).ok_or_else(|| internal("unexpected output"))?;
+        if let Fetched::New { source, .. } = &fetched {
+            fetch_inputs(&self.nix, &self.fetching, &order, source).await?;
+        }
+        Ok(fetched)
     }
 
+    /// Nix reads the inputs of `flake.nix`, and fetches none that is locked.
     async fn check_lock(&self, source: &LockedSource) -> Result<(), LockError> {
-        check_lock(&self.nix, &self.evaluation, source).await
+        let dir = if source.subdir.is_empty() { String::new() } else { format!("?dir={}", source.subdir) };
+        let command = NixCommand::new(&self.nix, "flake metadata")
+            .args(["flake", "metadata", "--json", "--offline", "--no-update-lock-file"])
+            .args([format!("path:{}{dir}", source.path)])
+            .args(["--extra-experimental-features", "nix-command flakes", "--option", "flake-registry", ""])
+            .args(["--log-format", "internal-json"]);
+        let mut log = Interpreter::default();
+        let finished = command.run_sandboxed(&self.evaluation, |line| drop(log.line(line))).await?;
+        if finished.status.success() {
+            return Ok(());
+        }
+        let message = match log.faults().first() {
+            Some(fault)
+                if fault.trace.contains("while updating the lock file")
+                    || fault.message.contains("lock file") =>
+            {
+                return Err(LockError::Outdated);
+            }
+            Some(fault) => fault.message.clone(),
+            None => log.stderr_tail(),
+        };
+        Err(LockError::Invalid { message: message.replace(&format!("{}/", source.path), "") })
     }
 }
 
@@ -130,11 +176,12 @@ fn files(
             return Err(unfetched("the credential for HTTPS must be one line", hint));
         }
         Some(text) => {
-            let named = order.policy.remote().and_then(|remote| remote.user).filter(|_| !text.contains(':'));
-            Some((
-                "LOGIN",
-                format!("username={}\npassword={}\n", named.unwrap_or(login(text).0), login(text).1),
-            ))
+            let (user, token) = login(text);
+            let user = match order.policy.remote().and_then(|remote| remote.user) {
+                Some(user_in_url) if !text.contains(':') => user_in_url,
+                _ => user,
+            };
+            Some(("LOGIN", format!("username={user}\npassword={token}\n")))
         }
     };
     let hosts = keys("repository", &order.policy.known_hosts).map(|text| ("HOSTS", text));
@@ -166,33 +213,6 @@ fn internal(reason: impl std::fmt::Display) -> Obstacle {
     unfetched(format!("cannot run git: {reason}"), "see `journalctl -u blixardd` on the builder")
 }
 
-/// `profile` has a network.
-async fn fetch(nix: &Path, profile: &SandboxProfile, order: &FetchOrder) -> Result<Fetched, Obstacle> {
-    let policy = &order.policy;
-    let remote = policy.remote().ok_or_else(|| internal("the URL is invalid"))?;
-    let known: Vec<String> = order.known.iter().map(ToString::to_string).collect();
-    let arguments = [
-        "-c".to_owned(),
-        include_str!("git/fetch.sh").to_owned(),
-        "sh".to_owned(),
-        nix.display().to_string(),
-        policy.url.clone(),
-        policy.branch.clone(),
-        order.ancestor.as_ref().map_or_default(ToString::to_string),
-        (policy.max_size_mib << 20).to_string(),
-        known.join(" "),
-        // Over HTTPS, only the probe has a short timeout for a server that does not respond.
-        if order.expects_known || !remote.is_ssh { "probes" } else { "" }.to_owned(),
-    ];
-    let stdout =
-        with_credential(NixCommand::new(Path::new("/bin/sh"), "git").args(arguments), profile, order).await?;
-    let fetched = Printed(&stdout).fetched(order).ok_or_else(|| internal("unexpected output"))?;
-    if let Fetched::New { source, .. } = &fetched {
-        fetch_inputs(nix, profile, order, source).await?;
-    }
-    Ok(fetched)
-}
-
 /// Copies the inputs that may use the credential to the store. No code of the flake runs, so it cannot read the credential.
 async fn fetch_inputs(
     nix: &Path,
@@ -204,15 +224,12 @@ async fn fetch_inputs(
         if input.plain_git_url().is_some_and(|url| order.policy.lends_credential_to(url))
             && !input.path.as_path().exists()
         {
-            let command = NixCommand::new(nix, "eval").args([
-                "eval",
-                "--extra-experimental-features",
-                "nix-command flakes",
-                "--json",
-                "--expr",
-                &input.expression(),
-            ]);
-            with_credential(command, profile, order).await.map_err(|cause| unfetched(one_line(&input.missing(cause.reason).to_string()), "check that the input's revision is pushed, and that the credential may read its repository"))?;
+            let command = NixCommand::new(nix, "eval")
+                .args(["eval", "--extra-experimental-features", "nix-command flakes"])
+                .args(["--json", "--expr", &input.expression()]);
+            with_credential(command, profile, order)
+                .await
+                .map_err(|cause| unfetched(one_line(&input.missing(cause.reason).to_string()), INPUT_HINT))?;
         }
     }
     Ok(())
@@ -260,32 +277,6 @@ async fn with_credential(
         ProgramEnd::Exited(status) => Err(failure::of(order, status, &Printed(&stdout), &stderr)),
         ProgramEnd::Killed(signal) => Err(internal(format!("it was killed by signal {signal}"))),
     }
-}
-
-/// `profile` is that of evaluations. Nix reads the inputs of `flake.nix`, and fetches none that is locked.
-async fn check_lock(nix: &Path, profile: &SandboxProfile, source: &LockedSource) -> Result<(), LockError> {
-    let dir = if source.subdir.is_empty() { String::new() } else { format!("?dir={}", source.subdir) };
-    let command = NixCommand::new(nix, "flake metadata")
-        .args(["flake", "metadata", "--json", "--offline", "--no-update-lock-file"])
-        .args([format!("path:{}{dir}", source.path)])
-        .args(["--extra-experimental-features", "nix-command flakes", "--option", "flake-registry", ""])
-        .args(["--log-format", "internal-json"]);
-    let mut log = Interpreter::default();
-    let finished = command.run_sandboxed(profile, |line| drop(log.line(line))).await?;
-    if finished.status.success() {
-        return Ok(());
-    }
-    let message = match log.faults().first() {
-        Some(fault)
-            if fault.trace.contains("while updating the lock file")
-                || fault.message.contains("lock file") =>
-        {
-            return Err(LockError::Outdated);
-        }
-        Some(fault) => fault.message.clone(),
-        None => log.stderr_tail(),
-    };
-    Err(LockError::Invalid { message: message.replace(&format!("{}/", source.path), "") })
 }
 
 #[cfg(test)]

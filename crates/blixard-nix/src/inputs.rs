@@ -208,8 +208,7 @@ impl<'a> Fetcher<'a> {
         let command = NixCommand::new(self.nix, verb)
             .args([verb])
             .args(arguments)
-            .args(["--extra-experimental-features", "nix-command flakes"])
-            .args(["--log-format", "internal-json"])
+            .with_flakes_and_json_log()
             // Use short timeouts for an unreachable server, because the client can still upload the flake input
             // instead.
             .args(["--option", "connect-timeout", "15", "--option", "download-attempts", "2"]);

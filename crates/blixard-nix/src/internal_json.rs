@@ -111,7 +111,7 @@ impl Interpreter {
         }
     }
 
-    fn start(&mut self, id: u64, kind: u64, fields: &[serde_json::Value]) -> Option<NixProgress> {
+    fn start(&mut self, id: u64, kind: u64, fields: &[Value]) -> Option<NixProgress> {
         if self.activities.len() >= ACTIVITIES_MAX {
             return None;
         }
@@ -138,11 +138,10 @@ impl Interpreter {
     }
 
     fn has_failed(&self, drv: &str) -> bool {
-        let is_it = |failed: &StorePath| failed.as_str() == drv;
-        self.faults.iter().any(|fault| fault.drv.as_ref().is_some_and(is_it))
+        self.faults.iter().filter_map(|fault| fault.drv.as_ref()).any(|failed| failed.as_str() == drv)
     }
 
-    fn result(&mut self, id: u64, kind: u64, fields: &[serde_json::Value]) -> Option<NixProgress> {
+    fn result(&mut self, id: u64, kind: u64, fields: &[Value]) -> Option<NixProgress> {
         match (kind, self.activities.get(&id)) {
             (RESULT_PROGRESS, Some(Activity::Builds)) => {
                 let now = (fields.first()?.as_u64()?, fields.get(1)?.as_u64()?);
@@ -198,12 +197,12 @@ impl Interpreter {
 }
 
 fn fault(message: &Message, text: &str) -> Fault {
-    let words =
+    let summary =
         message.raw_msg.as_deref().map_or_else(|| text.trim_start_matches("error:").to_owned(), clean);
     let mut positions = text::positions(text);
     positions.extend(text::position_of(message));
     let trace = text.trim_start_matches("error:").trim_start_matches('\n').to_owned();
-    Fault { message: words.trim().to_owned(), trace, drv: text::first_derivation(&words), positions }
+    Fault { message: summary.trim().to_owned(), trace, drv: text::first_derivation(&summary), positions }
 }
 
 /// Number of final lines kept of each build log.
@@ -261,9 +260,7 @@ enum Record {
         fields: Vec<Value>,
     },
     /// A Nix activity, such as a build or a download, ends.
-    Stop {
-        id: u64,
-    },
+    Stop { id: u64 },
     /// A result of an activity, such as progress or a log line.
     Result {
         id: u64,
@@ -272,6 +269,7 @@ enum Record {
         #[serde(default)]
         fields: Vec<Value>,
     },
+    /// An error, a warning or a trace.
     Msg(Message),
     /// An unknown kind of log record, which a newer Nix may add.
     #[serde(other)]
@@ -283,14 +281,10 @@ enum Record {
 struct Message {
     level: u64,
     msg: String,
-    #[serde(default)]
     raw_msg: Option<String>,
     /// The source file that the message refers to. Nix 2.26 appends `:line:column`.
-    #[serde(default)]
     file: Option<String>,
-    #[serde(default)]
     line: Option<u64>,
-    #[serde(default)]
     column: Option<u64>,
 }
 

@@ -16,15 +16,15 @@ mod evaluate;
 mod garbage;
 mod git;
 mod guest_contents;
-mod hold;
 mod inputs;
 mod internal_json;
 mod memory;
 mod outputs;
 mod query;
 mod released;
-mod root_name;
 mod roots;
+#[cfg(test)]
+mod testing;
 mod upload_spool;
 
 pub use build_logs::LogFiles;

@@ -68,8 +68,8 @@ pub(crate) async fn own_garbage(
     dead: &BTreeSet<StorePath>,
 ) -> Result<Vec<StorePath>, NixCommandError> {
     let mut paths = queries.closure_of_present(released).await?;
-    let is_own: BTreeSet<&StorePath> = paths.iter().collect();
-    let foreign = dead.iter().filter(|path| !is_own.contains(path)).cloned().collect();
+    let released_closure: BTreeSet<&StorePath> = paths.iter().collect();
+    let foreign = dead.iter().filter(|path| !released_closure.contains(path)).cloned().collect();
     let needed: BTreeSet<StorePath> = queries.closure_of_present(foreign).await?.into_iter().collect();
     paths.retain(|path| dead.contains(path) && !needed.contains(path));
     paths.reverse();

@@ -15,8 +15,42 @@ use blixard_core::store::gc_roots::RootName;
 use blixard_model::StorePath;
 use parking_lot::Mutex;
 
+use crate::batches::batches;
+use crate::command::NixCommand;
 use crate::released::ReleasedPaths;
-use crate::root_name::{DEPTH_MAX, RootFile, is_component};
+
+/// Maximum length of one component of a GC root's name: `NAME_MAX` on Linux.
+const COMPONENT_MAX: usize = 255;
+
+/// Maximum number of path components in a GC root's name.
+const DEPTH_MAX: usize = 8;
+
+/// A GC root's name, split into its directories and its file name. It cannot leave the roots directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct RootFile {
+    dirs: Vec<String>,
+    file: String,
+}
+
+impl RootFile {
+    fn parse(name: &RootName) -> io::Result<Self> {
+        let mut dirs: Vec<String> = name.0.split('/').map(str::to_owned).collect();
+        let safe = dirs.len() <= DEPTH_MAX && dirs.iter().all(|part| is_component(part));
+        match dirs.pop() {
+            Some(file) if safe => Ok(Self { dirs, file }),
+            _ => {
+                Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid GC root name {:?}", name.0)))
+            }
+        }
+    }
+}
+
+/// Whether `part` is a valid component of a GC root's name. Allows lower-case letters, digits, `-`, `_` and `.`. A
+/// leading `.` is reserved for temporary files.
+fn is_component(part: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
+    (1..=COMPONENT_MAX).contains(&part.len()) && !part.starts_with('.') && part.bytes().all(allowed)
+}
 
 /// The directory of Blixard's GC roots. Changes are serialized, so that removing an empty subdirectory cannot race with
 /// creating a root in it.
@@ -126,9 +160,7 @@ fn share(dir: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io
 }
 
 fn leads_to(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool> {
-    let Some(within) = reach(dir, &root.dirs)? else {
-        return Ok(false);
-    };
+    let Some(within) = reach(dir, &root.dirs)? else { return Ok(false) };
     let link = within.join(&root.file);
     Ok(is_link(&link)? && target(&link)?.as_ref() == Some(path))
 }
@@ -151,9 +183,7 @@ fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
 }
 
 fn remove(dir: &Path, name: &RootName, root: &RootFile, released: &ReleasedPaths) -> io::Result<()> {
-    let Some(within) = reach(dir, &root.dirs)? else {
-        return Ok(());
-    };
+    let Some(within) = reach(dir, &root.dirs)? else { return Ok(()) };
     remove_file(&unfinished(&within, root))?;
     let link = within.join(&root.file);
     if is_link(&link)? {
@@ -281,6 +311,25 @@ fn unfinished(within: &Path, root: &RootFile) -> PathBuf {
 
 fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+/// Makes a running garbage collection respect new roots. Call it after their symlinks are created. One Nix process per
+/// batch adds temporary roots, and checks that the paths are still valid.
+///
+/// The collector reads the roots directory once, at its start, so it misses later symlinks. It does honour new
+/// temporary roots until it finishes, and the next collection sees the symlink. See `LocalStore::addTempRoot` in Nix's
+/// `src/libstore/gc.cc`, which a build goal calls before checking validity.
+pub(crate) async fn hold(nix: &Path, paths: &[StorePath]) -> io::Result<()> {
+    for batch in batches(paths, StorePath::as_str) {
+        let command = NixCommand::new(nix, "build")
+            .args(["build", "--no-link"])
+            .args(batch.iter().map(StorePath::as_str))
+            .with_flakes_and_json_log()
+            // If a path has been garbage-collected, fail instead of downloading it from a binary cache.
+            .args(["--option", "substitute", "false"]);
+        command.run_checked().await.map_err(io::Error::other)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

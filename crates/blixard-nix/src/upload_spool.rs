@@ -24,7 +24,7 @@ use crate::command::NixCommand;
 /// directory of that name there.
 const NAR: &str = "source.nar";
 
-pub(crate) type SpaceOf = fn(&Path) -> io::Result<Space>;
+type SpaceOf = fn(&Path) -> io::Result<Space>;
 
 /// The directory that holds all uploads in progress.
 #[derive(Debug)]
@@ -42,11 +42,7 @@ pub(crate) struct SpoolRoot {
 }
 
 impl SpoolRoot {
-    pub(crate) fn new(nix: PathBuf, dir: PathBuf, bytes_max: u64) -> Arc<Self> {
-        Arc::new(Self::bare(nix, dir, bytes_max))
-    }
-
-    fn bare(nix: PathBuf, dir: PathBuf, bytes_max: u64) -> Self {
+    pub(crate) fn new(nix: PathBuf, dir: PathBuf, bytes_max: u64) -> Self {
         let (taken, pending_bytes, swept) = (AtomicU64::new(0), AtomicU64::new(0), OnceCell::new());
         Self { nix, dir, bytes_max, space, taken, pending_bytes, swept }
     }
@@ -145,26 +141,6 @@ struct Incoming {
 }
 
 impl Incoming {
-    async fn add(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
-        let length = bytes.len() as u64;
-        let pending_bytes = self.spool.count(length);
-        let Spool { root, dir, bytes: so_far } = &self.spool;
-        let failed = |cause| root.failed(&self.source, cause);
-        if *so_far > root.bytes_max {
-            let mib = root.bytes_max >> 20;
-            return Err(TakeError::TooLarge { path: self.source.path().clone(), mib });
-        }
-        // Check the free disk space, because Nix will write a second copy of this upload, and of concurrent ones, to
-        // the store.
-        let space = (root.space)(dir).map_err(failed)?;
-        if !space.takes(pending_bytes.saturating_add(length)) {
-            let (dir, mib) = (root.dir.display().to_string(), space.reserve() >> 20);
-            return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), dir, mib });
-        }
-        self.hasher.update(bytes);
-        self.file.write_all(bytes).await.map_err(failed)
-    }
-
     async fn complete(self) -> Result<(), TakeError> {
         let Self { source, spool, mut file, hasher } = self;
         let Spool { root, dir, bytes } = &spool;
@@ -184,7 +160,23 @@ impl Incoming {
 #[async_trait]
 impl IncomingSource for Incoming {
     async fn piece(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
-        self.add(bytes).await
+        let length = bytes.len() as u64;
+        let pending_bytes = self.spool.count(length);
+        let Spool { root, dir, bytes: so_far } = &self.spool;
+        let failed = |cause| root.failed(&self.source, cause);
+        if *so_far > root.bytes_max {
+            let mib = root.bytes_max >> 20;
+            return Err(TakeError::TooLarge { path: self.source.path().clone(), mib });
+        }
+        // Check the free disk space, because Nix will write a second copy of this upload, and of concurrent ones, to
+        // the store.
+        let space = (root.space)(dir).map_err(failed)?;
+        if !space.takes(pending_bytes.saturating_add(length)) {
+            let (dir, mib) = (root.dir.display().to_string(), space.reserve() >> 20);
+            return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), dir, mib });
+        }
+        self.hasher.update(bytes);
+        self.file.write_all(bytes).await.map_err(failed)
     }
 
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>> {

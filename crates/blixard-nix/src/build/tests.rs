@@ -3,13 +3,10 @@ use blixard_core::ports::nix::{BuildError, NixProgress};
 use super::{failure, settings};
 use crate::cli::BuildLimits;
 use crate::internal_json::Interpreter;
+use crate::testing::{error_line, nix_log};
 
 fn reported(lines: &str) -> String {
-    let mut nix_log = Interpreter::default();
-    for line in lines.lines() {
-        nix_log.line(line.as_bytes());
-    }
-    match failure(&nix_log) {
+    match failure(&nix_log(lines)) {
         Some(BuildError::Failed { drv, message, log_tail }) => {
             format!("{drv}\n{message}\n{} lines of log", log_tail.len())
         }
@@ -42,9 +39,7 @@ fn build_timeout_is_reported_as_time_limit() {
     let drv = "/nix/store/bc3w768mm73xr0lpwb2846wnsk7l0h2p-hangs.drv";
     for ending in ["", " of silence"] {
         let message = format!("building of '{drv}' timed out after 5 seconds{ending}");
-        let line = serde_json::json!({ "action": "msg", "level": 0, "msg": message, "raw_msg": message });
-        let mut nix_log = Interpreter::default();
-        nix_log.line(format!("@nix {line}").as_bytes());
+        let nix_log = nix_log(&error_line(&message));
         let Some(BuildError::TimeLimit { drv: reported, message: words }) = failure(&nix_log) else {
             panic!("{:?}", failure(&nix_log));
         };

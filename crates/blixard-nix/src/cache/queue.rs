@@ -98,25 +98,14 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use blixard_model::{Sha256Hash, StorePath};
     use futures_util::FutureExt as _;
 
     use super::*;
+    use crate::testing::locked_source;
 
     fn job(flake: &str, names: &str, is_preview: bool) -> Job {
-        let nar_hash = Sha256Hash([1; 32]);
-        let source = LockedSource {
-            path: StorePath::of_source(nar_hash).unwrap(),
-            nar_hash,
-            rev: None,
-            rev_count: None,
-            last_modified: None,
-            subdir: String::new(),
-            lock: None,
-            git: None,
-        };
         let vms = names.chars().map(|name| Wanted { output: None, name: name.into(), guest: None }).collect();
-        Job { flake_id: flake.to_owned(), source, vms, is_preview }
+        Job { flake_id: flake.to_owned(), source: locked_source(), vms, is_preview }
     }
 
     #[test]

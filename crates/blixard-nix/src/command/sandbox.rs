@@ -110,7 +110,7 @@ impl NixCommand {
         }
     }
 
-    pub(crate) fn limit(&self, limit: LimitReached) -> NixCommandError {
+    fn limit(&self, limit: LimitReached) -> NixCommandError {
         NixCommandError::Limit { command: self.label.clone(), limit }
     }
 }
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(group(0o755), None);
         assert_eq!(group(0o700), None);
         let gid = dir.path().metadata().unwrap().gid();
-        assert_eq!(group(0o770), Some(gid).filter(|&group| group != 0));
+        assert_eq!(group(0o770), (gid != 0).then_some(gid));
         assert_eq!(daemon_group(Path::new("/nowhere")), None);
     }
 }

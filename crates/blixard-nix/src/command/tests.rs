@@ -3,8 +3,7 @@ use std::path::Path;
 
 use blixard_core::ports::nix::NixCommandError;
 
-use super::LINE_MAX;
-use super::{LineSplitter, NixCommand};
+use super::{LINE_MAX, LineSplitter, NixCommand};
 
 fn shell(script: &str) -> NixCommand {
     NixCommand::new(Path::new("/bin/sh"), "-c").args(["-c", script])
@@ -52,7 +51,8 @@ async fn output_lines_and_status_are_reported() {
 
 #[tokio::test]
 async fn endless_output_stops_process() {
-    let error = shell("exec yes").stdout_max(100_000).run(|_| ()).await.unwrap_err();
+    let command = NixCommand { stdout_max: 100_000, ..shell("exec yes") };
+    let error = command.run(|_| ()).await.unwrap_err();
     assert_eq!(error.to_string(), "sh -c printed something unexpected: more than 100000 bytes");
 }
 
@@ -70,17 +70,17 @@ async fn stdin_is_closed() {
 
 #[tokio::test]
 async fn dropping_future_kills_process() {
-    let (tell, told) = tokio::sync::oneshot::channel();
-    let mut tell = Some(tell);
+    let (sender, first_line) = tokio::sync::oneshot::channel();
+    let mut sender = Some(sender);
     let command = shell("echo $$ >&2; exec tail -f /dev/null");
     let running = command.run(|line| {
-        if let Some(tell) = tell.take() {
-            tell.send(text(line)).unwrap();
+        if let Some(sender) = sender.take() {
+            sender.send(text(line)).unwrap();
         }
     });
     let pid = tokio::select! {
         ended = running => panic!("{ended:?}"),
-        pid = told => pid.unwrap(),
+        pid = first_line => pid.unwrap(),
     };
     let status = format!("/proc/{pid}/status");
     // SIGKILL has been sent. Wait until the process has exited.

@@ -48,19 +48,11 @@ pub(crate) fn fingerprint(limits: &EvaluationLimits) -> Sha256Hash {
     Sha256Hash::of(text.as_bytes())
 }
 
-fn settings(limits: &EvaluationLimits) -> [&'static str; 9] {
+fn settings(limits: &EvaluationLimits) -> Vec<&'static str> {
     let import = if limits.allow_import_from_derivation { "true" } else { "false" };
-    [
-        "--option",
-        "allow-import-from-derivation",
-        import,
-        "--option",
-        "accept-flake-config",
-        "false",
-        "--option",
-        "pure-eval",
-        "true",
-    ]
+    let settings =
+        [("allow-import-from-derivation", import), ("accept-flake-config", "false"), ("pure-eval", "true")];
+    settings.into_iter().flat_map(|(name, value)| ["--option", name, value]).collect()
 }
 
 impl FlakeCall {
@@ -75,8 +67,7 @@ impl FlakeCall {
             format!("({OUTPUTS}) (builtins.fromJSON {})", nix_string(&self.arguments().to_string()));
         NixCommand::new(nix, "eval")
             .args(["eval", "--json", "--expr", &expression, "--apply", apply])
-            .args(["--extra-experimental-features", "nix-command flakes"])
-            .args(["--log-format", "internal-json"])
+            .with_flakes_and_json_log()
             .args(settings(&self.limits))
             .args(crate::build::settings(&self.builds))
             .args(self.caches.arguments())

@@ -46,7 +46,8 @@ impl Culprit {
 
 /// The error for all VMs that failed to evaluate, with the source position and stack trace of the first failure.
 pub(super) fn failed(Search { culprits, unchecked }: Search, nix_log: &Interpreter) -> EvaluateError {
-    let of_vms = culprits.iter().filter_map(|one| Some((one.attribute.clone()?, one.message.clone())));
+    let of_vms =
+        culprits.iter().filter_map(|culprit| Some((culprit.attribute.clone()?, culprit.message.clone())));
     let grouped = group_vm_errors(of_vms);
     let first = culprits.into_iter().next().unwrap_or_default();
     let message = [grouped, first.message, nix_log.stderr_tail()].into_iter().find(|text| !text.is_empty());

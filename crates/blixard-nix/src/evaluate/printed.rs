@@ -141,10 +141,8 @@ pub(super) fn listing(json: &[u8]) -> Result<(Evaluated, Vec<Wanted>), EvaluateE
     })?;
     let PrintedDeployment { on_failure } = deployment.unwrap_or_default();
     let name = flake_name.map(PrintedFlakeName::check).transpose()?;
-    Ok((
-        Evaluated { vms: Vec::new(), configurations, defined, name, on_failure, repository_tenants },
-        wanted(vms),
-    ))
+    let flake = Evaluated { vms: Vec::new(), configurations, defined, name, on_failure, repository_tenants };
+    Ok((flake, wanted(vms)))
 }
 
 fn wanted(names: Vec<PrintedName>) -> Vec<Wanted> {

@@ -11,7 +11,6 @@ use super::{FlakeCall, Wanted, printed};
 use crate::build::disk_runs_out;
 use crate::command::SandboxProfile;
 use crate::internal_json::Interpreter;
-use crate::upload_spool::space;
 
 /// How to start Nix for one flake.
 #[derive(Debug, Clone, Copy)]
@@ -79,7 +78,7 @@ impl Process<'_> {
         // builds.
         let disk_full = async {
             build_started.notified().await;
-            BuildError::DiskFull { mib: disk_runs_out(space).await.free >> 20 }
+            BuildError::DiskFull { mib: disk_runs_out().await.free >> 20 }
         };
         let finished = tokio::select! {
             finished = running => finished.map_err(|error| Failure::Other(command_error(error)))?,
@@ -92,14 +91,13 @@ impl Process<'_> {
         if let Some(input) = self.call.inputs.iter().find(|input| input.is_reported_missing(&message)) {
             return Err(Failure::Other(input.missing("it is not in the store")));
         }
-        if let Some(error) =
-            outcome::stack_overflow(&message).filter(|_| nix_log.faults().is_empty() && trace == Trace::Short)
-        {
+        let is_unexplained = nix_log.faults().is_empty() && trace == Trace::Short;
+        if is_unexplained && let Some(error) = outcome::stack_overflow(&message) {
             return Err(Failure::Other(error));
         }
         // On an evaluation error, Nix exits with status 1 or 102. If it was killed or reported no error, the flake is
         // not at fault.
-        if finished.status.code().is_none() || (nix_log.faults().is_empty() && trace == Trace::Short) {
+        if finished.status.code().is_none() || is_unexplained {
             let message = if message.is_empty() { NO_MESSAGE } else { &message };
             return Err(Failure::Other(command.failed(format!("{}: {message}", finished.status)).into()));
         }

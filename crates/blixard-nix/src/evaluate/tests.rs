@@ -1,11 +1,9 @@
 use std::assert_matches;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
 use blixard_core::deploy::batches::BatchSizer;
-use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixCommandError, Selection};
-use blixard_core::ports::sandbox::{Access, LimitReached, Limits, Network};
-use blixard_fakes::sandbox::ChildProcesses;
+use blixard_core::ports::nix::{EvaluateError, FlakeOutput, NixCommandError, Selection};
+use blixard_core::ports::sandbox::LimitReached;
 
 use super::expression::Wanted;
 use super::outcome::{Culprit, Search, failed};
@@ -13,45 +11,17 @@ use super::process::command_error;
 use super::{Evaluation, FlakeCall, Process, Trace, printed, silent};
 use crate::cache::Verdicts;
 use crate::command::SandboxProfile;
-use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
+use crate::testing::{error_line, install, locked_source, nix_log, profile};
 
 const VM: &str = r#""output":"microvms","name":"web","system":"x86_64-linux","spec":null"#;
 const DRV: &str = "/nix/store/6fvigk1lfrkq0yn3v9063brlvscc31k6-web.drv";
 const OUT: &str = "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-web";
 
 fn source() -> FlakeCall {
-    let source = LockedSource {
-        path: "/nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source".parse().unwrap(),
-        nar_hash: "sha256-JcVylkfjfT3hOFFcHEV27GpDYe3yqaH57CxXhDw9FXo=".parse().unwrap(),
-        rev: None,
-        rev_count: None,
-        last_modified: None,
-        subdir: String::new(),
-        lock: None,
-        git: None,
-    };
+    let source = locked_source();
     let (limits, builds, caches) = Default::default();
     FlakeCall { source, lock_hash: None, stand_in: None, inputs: Vec::new(), limits, builds, caches }
-}
-
-fn profile() -> SandboxProfile {
-    let limits = Limits {
-        time_ms: 60_000,
-        memory_max: 1 << 30,
-        tasks_max: 64,
-        stdout_max: 1 << 20,
-        stderr_max: 1 << 20,
-    };
-    let sandbox = Arc::new(ChildProcesses);
-    SandboxProfile {
-        sandbox,
-        purpose: "evaluate",
-        network: Network::None,
-        conf: None,
-        limits,
-        access: Access::default(),
-    }
 }
 
 fn evaluation<'a>(nix: &'a Path, profile: &'a SandboxProfile, call: &'a FlakeCall) -> Evaluation<'a> {
@@ -68,14 +38,6 @@ fn evaluation<'a>(nix: &'a Path, profile: &'a SandboxProfile, call: &'a FlakeCal
 
 fn wanted(name: &str) -> Wanted {
     Wanted { output: None, name: name.to_owned(), guest: None }
-}
-
-fn nix_log(lines: &str) -> Interpreter {
-    let mut nix_log = Interpreter::default();
-    for line in lines.lines() {
-        nix_log.line(line.as_bytes());
-    }
-    nix_log
 }
 
 fn reported(attribute: &str, lines: &str) -> String {
@@ -226,22 +188,13 @@ fn limit_errors_include_their_values() {
     );
 }
 
-/// Installs a shell script as `nix`.
-fn program(dir: &tempfile::TempDir, script: &str) -> PathBuf {
-    let nix = dir.path().join("nix");
-    std::fs::write(&nix, format!("#!/bin/sh\n{script}\n")).unwrap();
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    std::fs::set_permissions(&nix, mode).unwrap();
-    nix
-}
-
 /// Imitates Nix with a full heap.
 const FULL: &str = "echo 'GC Warning: Out of Memory! Heap size: 9 MiB. Returning NULL!' >&2; exit 1";
 
 /// Evaluates with a shell script in place of Nix.
 async fn with_nix(script: &str, profile: &SandboxProfile) -> EvaluateError {
     let dir = tempfile::tempdir().unwrap();
-    let (nix, source) = (program(&dir, script), source());
+    let (nix, source) = (install(dir.path(), "nix", script), source());
     evaluation(&nix, profile, &source).run(Selection::All, &silent()).await.unwrap_err()
 }
 
@@ -273,7 +226,7 @@ async fn in_batches(jobs: usize, cases: &str) -> (Option<String>, String) {
         names = names.join(","),
         dir = dir.path().display(),
     );
-    let (nix, profile, source) = (program(&dir, &script), profile(), source());
+    let (nix, profile, source) = (install(dir.path(), "nix", &script), profile(), source());
     let evaluation =
         Evaluation { sizer: BatchSizer::new(jobs, 60_000).into(), ..evaluation(&nix, &profile, &source) };
     let error = evaluation.run(Selection::All, &silent()).await.err().map(|error| error.to_string());
@@ -323,11 +276,10 @@ async fn errors_of_later_batches_are_reported_too() {
 #[tokio::test]
 async fn joint_error_is_reported_when_search_times_out() {
     let dir = tempfile::tempdir().unwrap();
-    let (nix, source) = (program(&dir, "exec sleep 1000"), source());
+    let (nix, source) = (install(dir.path(), "nix", "exec sleep 1000"), source());
     let mut short = profile();
     short.limits.time_ms = 100;
-    let nix_log =
-        nix_log(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
+    let nix_log = nix_log(&error_line("undefined variable 'pkgz'"));
     let wanted = Some(vec![wanted("a"), wanted("b")]);
     let error = evaluation(&nix, &short, &source).diagnose(wanted, &nix_log).await;
     assert_eq!(error.to_string(), "evaluation failed: undefined variable 'pkgz'");
@@ -369,7 +321,7 @@ async fn vms_are_listed_although_the_configurations_cannot_be() {
         r#"case "$*" in *"withConfigurations = true"*) echo '{line}' >&2; exit 1 ;; esac
         echo '{{"provides":true,"missing":[],"vms":[{{"output":"microvms","name":"web"}}]}}'"#
     );
-    let (nix, profile, source) = (program(&dir, &script), profile(), source());
+    let (nix, profile, source) = (install(dir.path(), "nix", &script), profile(), source());
     let (flake, vms) = evaluation(&nix, &profile, &source).select(Selection::All, &silent()).await.unwrap();
     assert_eq!((flake.configurations, vms[0].attribute()), (None, "microvms.web".to_owned()));
 }

@@ -13,6 +13,9 @@ const UNSIGNED: i32 = 14;
 const NO_DESCENDANT: i32 = 15;
 const NOT_COPIED: i32 = 16;
 
+const NETWORK_ERRORS: [&str; 6] =
+    ["Could not resolve", "Connection refused", "timed out", "No route", "unreachable", "to connect"];
+
 const LINE_MAX_CHARS: usize = 200;
 
 pub(super) fn unfetched(reason: impl Into<String>, hint: impl Into<String>) -> Obstacle {
@@ -96,14 +99,7 @@ fn of_transport(order: &FetchOrder, key: &str, stderr: &str) -> Obstacle {
     } else if has(&["Authentication failed", "could not read Username", "error: 401", "error: 403"]) {
         let problem = if secret.is_some() { "rejected the credential" } else { "requires a credential" };
         unfetched(format!("{host} {problem}"), set("`USER:TOKEN`"))
-    } else if has(&[
-        "Could not resolve",
-        "Connection refused",
-        "timed out",
-        "No route",
-        "unreachable",
-        "to connect",
-    ]) {
+    } else if has(&NETWORK_ERRORS) {
         unfetched(
             format!("cannot reach {host}: {}", cause(stderr)),
             format!("check the server, and `{key}.url`"),

@@ -15,8 +15,9 @@ fn order(url: &str) -> FetchOrder {
 #[test]
 fn credential_for_https_cannot_add_a_line() {
     let order = order("https://a.test/infra");
-    let login =
-        |text| files(&order, false, Some(text)).map(|files| files[0].1.clone()).map_err(|one| one.reason);
+    let login = |text| {
+        files(&order, false, Some(text)).map(|files| files[0].1.clone()).map_err(|obstacle| obstacle.reason)
+    };
     assert_eq!(login("me:a:b").unwrap(), "username=me\npassword=a:b\n");
     assert_eq!(login("token").unwrap(), "username=git\npassword=token\n");
     assert_eq!(login("me:a\nhost=b.test").unwrap_err(), "the credential for HTTPS must be one line");

@@ -1,17 +1,16 @@
 //! Reading a lock file, and fetching an input with fake Nix programs.
 
 use std::assert_matches;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::sync::Arc;
 
-use blixard_core::ports::sandbox::{Access, Limits, Network};
-use blixard_fakes::sandbox::ChildProcesses;
 use serde_json::json;
 
 use super::*;
+use crate::testing::{install, profile};
 
 const HASH: &str = "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=";
-const ITS_PATH: &str = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source";
+const PATH_OF_HASH: &str = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source";
 
 #[test]
 fn locked_inputs_are_deduplicated_and_skip_relative_paths() {
@@ -27,7 +26,7 @@ fn locked_inputs_are_deduplicated_and_skip_relative_paths() {
         },
     });
     let paths: Vec<String> = locked_inputs(&lock).iter().map(|input| input.path.to_string()).collect();
-    assert_eq!(paths, [ITS_PATH]);
+    assert_eq!(paths, [PATH_OF_HASH]);
     for other in [json!(null), json!([]), json!({ "nodes": 3 }), json!({ "nodes": { "a": [] } })] {
         assert_eq!(locked_inputs(&other), [], "{other}");
     }
@@ -103,29 +102,10 @@ fn fetch_expression_has_no_descriptive_keys_and_no_interpolation() {
 /// subcommands that ran, and the error.
 async fn fetch(locked: Value, working: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let install = |name: &str, script: &str| {
-        let program = dir.path().join(name);
-        std::fs::write(&program, format!("#!/bin/sh\nhere=${{0%/*}}\n{script}\n")).unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-        program
-    };
-    let script = r#"echo "$1" >> "$here/calls"; [ "$1" = VERB ] || { echo "$1 failed" >&2; exit 1; }; : > "$here/valid""#;
-    let nix = install("nix", &script.replace("VERB", working));
-    let nix_store = install("nix-store", r#"[ -e "$here/valid" ] || echo "$3""#);
-    let profile = SandboxProfile {
-        sandbox: Arc::new(ChildProcesses),
-        purpose: "fetch",
-        network: Network::None,
-        conf: None,
-        limits: Limits {
-            time_ms: 900_000,
-            memory_max: 1 << 30,
-            tasks_max: 128,
-            stdout_max: 1 << 20,
-            stderr_max: 1 << 20,
-        },
-        access: Access::default(),
-    };
+    let script = r#"echo "$1" >> "${0%/*}/calls"; [ "$1" = VERB ] || { echo "$1 failed" >&2; exit 1; }; : > "${0%/*}/valid""#;
+    let nix = install(dir.path(), "nix", &script.replace("VERB", working));
+    let nix_store = install(dir.path(), "nix-store", r#"[ -e "${0%/*}/valid" ] || echo "$3""#);
+    let profile = profile();
     let progress: ProgressSink = Arc::new(drop);
     let result =
         Fetcher::new(&nix, &profile, StoreQueries::new(&nix_store)).fetch(&input(locked), &progress).await;

@@ -1,6 +1,7 @@
 use blixard_core::ports::nix::{NixProgress, SourcePosition};
 
-use super::{Interpreter, clean, text};
+use super::text::first_derivation;
+use super::{Interpreter, clean};
 
 /// The recorded output of one case, for each Nix version.
 macro_rules! recorded {
@@ -164,19 +165,19 @@ fn only_successful_build_logs_are_evicted() {
     let mut emit = |json: String| {
         interpreter.line(format!("@nix {json}").as_bytes());
     };
-    let drv = |n: usize| format!("/nix/store/{n:032}-b.drv");
-    for n in 0..1000 {
-        emit(format!(r#"{{"action":"start","id":{n},"type":105,"fields":["{}"]}}"#, drv(n)));
-        emit(format!(r#"{{"action":"result","id":{n},"type":101,"fields":["log"]}}"#));
-        if n == 3 {
+    let drv = |number: usize| format!("/nix/store/{number:032}-b.drv");
+    for number in 0..1000 {
+        emit(format!(r#"{{"action":"start","id":{number},"type":105,"fields":["{}"]}}"#, drv(number)));
+        emit(format!(r#"{{"action":"result","id":{number},"type":101,"fields":["log"]}}"#));
+        if number == 3 {
             emit(format!(
                 r#"{{"action":"msg","level":0,"msg":"","raw_msg":"builder for '{}' failed"}}"#,
-                drv(n)
+                drv(number)
             ));
         }
-        emit(format!(r#"{{"action":"stop","id":{n}}}"#));
+        emit(format!(r#"{{"action":"stop","id":{number}}}"#));
     }
-    let tail = |n: usize| interpreter.log_tail(&drv(n).parse().unwrap());
+    let tail = |number: usize| interpreter.log_tail(&drv(number).parse().unwrap());
     assert_eq!(tail(3), ["log"]);
     assert_eq!(tail(4), [""; 0]);
     assert_eq!(tail(999), ["log"]);
@@ -201,9 +202,9 @@ fn malformed_lines_are_ignored() {
 
 #[test]
 fn stderr_tail_keeps_last_plain_lines() {
-    let lines: Vec<String> = (0..100).map(|n| format!("line {n}")).collect();
-    let words = read(&lines.join("\n")).interpreter.stderr_tail();
-    assert!(words.starts_with("line 75\n") && words.ends_with("\nline 99"), "{words}");
+    let lines: Vec<String> = (0..100).map(|number| format!("line {number}")).collect();
+    let text = read(&lines.join("\n")).interpreter.stderr_tail();
+    assert!(text.starts_with("line 75\n") && text.ends_with("\nline 99"), "{text}");
 }
 
 #[test]
@@ -226,16 +227,16 @@ fn long_text_is_truncated_at_character_boundary() {
 fn first_derivation_skips_output_paths() {
     let drv = "/nix/store/bc3w768mm73xr0lpwb2846wnsk7l0h2p-fails.drv";
     let out = "/nix/store/i5cf89fg9kcjz0r6y53z8473nd6daybq-fails";
-    for words in [
+    for text in [
         format!("builder for '{drv}' failed"),
         format!("{out} and then {drv}"),
         format!("cannot build '{drv}^out'"),
         drv.to_owned(),
     ] {
-        let found = text::first_derivation(&words).unwrap();
-        assert_eq!(found.as_str(), drv, "{words}");
+        let found = first_derivation(&text).unwrap();
+        assert_eq!(found.as_str(), drv, "{text}");
     }
-    for words in ["", "/nix/store", "/nix/store/", "/nix/store/x.drv", out] {
-        assert_eq!(text::first_derivation(words), None, "{words}");
+    for text in ["", "/nix/store", "/nix/store/", "/nix/store/x.drv", out] {
+        assert_eq!(first_derivation(text), None, "{text}");
     }
 }

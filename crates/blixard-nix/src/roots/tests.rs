@@ -1,10 +1,10 @@
-use std::fs;
 use std::os::unix::fs::symlink;
+use std::{fs, io};
 
 use blixard_core::store::gc_roots::RootName;
 use blixard_model::StorePath;
 
-use super::RootsDir;
+use super::{COMPONENT_MAX, DEPTH_MAX, RootFile, RootsDir};
 use crate::released::ReleasedPaths;
 
 const ONE: &str = "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one";
@@ -117,12 +117,12 @@ async fn foreign_files_are_ignored() {
 async fn concurrent_add_and_remove_succeed() {
     let fixture = Fixture::new();
     let mut changes = tokio::task::JoinSet::new();
-    for n in 0..200 {
+    for number in 0..200 {
         let roots = fixture.roots.clone();
         changes.spawn(async move {
-            let name = RootName(format!("acme/web/{}", n % 4));
+            let name = RootName(format!("acme/web/{}", number % 4));
             let path: StorePath = ONE.parse().unwrap();
-            match n % 2 {
+            match number % 2 {
                 0 => roots.add(vec![(name, path)]).await,
                 _ => roots.release(name, ReleasedPaths(None)).await,
             }
@@ -130,5 +130,26 @@ async fn concurrent_add_and_remove_succeed() {
     }
     for changed in changes.join_all().await {
         changed.unwrap();
+    }
+}
+
+#[test]
+fn names_are_relative_paths() {
+    let file = RootFile::parse(&RootName("acme/web/12".to_owned())).unwrap();
+    assert_eq!(file.dirs, ["acme", "web"]);
+    assert_eq!(file.file, "12");
+    assert!(RootFile::parse(&RootName("one".to_owned())).is_ok());
+}
+
+#[test]
+fn unsafe_names_are_rejected() {
+    let long = "x".repeat(COMPONENT_MAX + 1);
+    let deep = ["d"; DEPTH_MAX + 1].join("/");
+    for name in [
+        "", "/", "/a", "a/", "a//b", ".", "..", "a/../b", "../a", ".new-a", "a/.b", "A", "a b", "a\0b", "ä",
+        "a\n", &long, &deep,
+    ] {
+        let refused = RootFile::parse(&RootName(name.to_owned())).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::InvalidInput, "{name:?}");
     }
 }

@@ -1,11 +1,11 @@
 //! Tests with a fake `nix` that records its arguments.
 
 use std::assert_matches;
-use std::os::unix::fs::PermissionsExt as _;
 
 use blixard_model::{Sha256Hash, StorePath};
 
 use super::*;
+use crate::testing::install;
 
 const NAR_BYTES: &[u8] = b"arbitrary source bytes; the upload spool never parses them";
 
@@ -21,14 +21,10 @@ fn fixture(bytes_max: u64) -> Fixture {
 
 fn fixture_on(bytes_max: u64, space: SpaceOf) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
-    let nix = dir.path().join("nix");
-    let calls = dir.path().join("calls");
-    let script =
-        format!("#!/bin/sh\necho \"$@\" >> {0}\ncat \"${{3#file://}}\"/*.narinfo >> {0}\n", calls.display());
-    fs::write(&nix, script).unwrap();
-    fs::set_permissions(&nix, fs::Permissions::from_mode(0o755)).unwrap();
+    let script = r#"{ echo "$@"; cat "${3#file://}"/*.narinfo; } >> "${0%/*}/calls""#;
+    let nix = install(dir.path(), "nix", script);
     let uploads = dir.path().join("uploads");
-    let spool = Arc::new(SpoolRoot { space, ..SpoolRoot::bare(nix, uploads, bytes_max) });
+    let spool = Arc::new(SpoolRoot { space, ..SpoolRoot::new(nix, uploads, bytes_max) });
     let nar_hash = Sha256Hash::of(NAR_BYTES);
     let source = ContentSource::new(StorePath::of_source(nar_hash).unwrap(), nar_hash).unwrap();
     Fixture { dir, spool, source }
@@ -71,8 +67,8 @@ async fn upload_with_wrong_hash_never_reaches_nix() {
 #[tokio::test]
 async fn valid_upload_is_registered_as_content_addressed() {
     let fixture = fixture(1 << 20);
-    let (one, two) = NAR_BYTES.split_at(9);
-    fixture.send(&[one, two]).await.unwrap();
+    let (first, second) = NAR_BYTES.split_at(9);
+    fixture.send(&[first, second]).await.unwrap();
     let calls = fixture.calls();
     assert!(calls.starts_with("copy --from file://"), "{calls}");
     assert!(calls.contains(&format!("StorePath: {}\n", fixture.source.path())), "{calls}");
@@ -101,12 +97,12 @@ async fn upload_respects_disk_reserve() {
 #[tokio::test]
 async fn concurrent_uploads_respect_disk_reserve() {
     let fixture = fixture_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
-    let mut one = fixture.spool.take(fixture.source.clone()).await.unwrap();
-    one.piece(&NAR_BYTES[..10]).await.unwrap();
+    let mut first = fixture.spool.take(fixture.source.clone()).await.unwrap();
+    first.piece(&NAR_BYTES[..10]).await.unwrap();
     let mut other = fixture.spool.take(fixture.source.clone()).await.unwrap();
     let error = other.piece(&NAR_BYTES[..11]).await.unwrap_err();
     assert_matches!(error, TakeError::InsufficientCapacity { .. }, "{error}");
-    drop((one, other));
+    drop((first, other));
     fixture.spool.take(fixture.source.clone()).await.unwrap().piece(&NAR_BYTES[..15]).await.unwrap();
 }
 

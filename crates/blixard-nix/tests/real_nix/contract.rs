@@ -86,7 +86,7 @@ async fn git_metadata_reaches_flake_with_any_source_name() {
 #[ignore = "needs a test host"]
 async fn build_reports_progress_and_logs() {
     let fixture = NixFixture::new();
-    let vm = fixture.one(r#"runner "web""#).await;
+    let vm = fixture.single_vm(r#"runner "web""#).await;
     let (sink, events) = recording_sink();
     fixture.nix.build(vec![vm.drv.clone()], sink).await.unwrap();
     let events = events.lock();
@@ -101,7 +101,7 @@ async fn build_reports_progress_and_logs() {
 #[ignore = "needs a test host"]
 async fn closure_matches_nix_store_query() {
     let fixture = NixFixture::new();
-    let vm = fixture.one(r#"runner "web""#).await;
+    let vm = fixture.single_vm(r#"runner "web""#).await;
     fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let manifest = fixture.nix.closure(vm.out.clone()).await.unwrap();
     let mut expected: Vec<String> =
@@ -123,8 +123,9 @@ async fn closure_matches_nix_store_query() {
 #[ignore = "needs a test host"]
 async fn query_handles_more_paths_than_one_command_line() {
     let fixture = NixFixture::new();
-    let absent: Vec<_> =
-        (0..5000).map(|n| format!("/nix/store/{n:032}-{}", "x".repeat(100)).parse().unwrap()).collect();
+    let absent: Vec<_> = (0..5000)
+        .map(|number| format!("/nix/store/{number:032}-{}", "x".repeat(100)).parse().unwrap())
+        .collect();
     let missing = fixture.nix.missing(absent.clone()).await.unwrap();
     assert_eq!(missing, absent);
 }

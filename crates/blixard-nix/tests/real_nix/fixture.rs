@@ -27,26 +27,28 @@ const PRELUDE: &str = r#"
   in make name "mkdir -p $out/bin; echo ${kernel} > $out/bin/microvm-run; chmod +x $out/bin/microvm-run";
 "#;
 
-/// A `NixCli` with a private roots directory.
+/// A `NixCli` with private directories for roots and uploads.
 pub(crate) struct NixFixture {
     pub(crate) nix: NixCli,
     pub(crate) dir: tempfile::TempDir,
-    salt: String,
+    pub(crate) salt: String,
 }
 
 impl NixFixture {
     pub(crate) fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let roots = dir.path().join("roots");
-        Self::with_roots(dir, roots)
+        Self::with(|_| ())
     }
 
-    pub(crate) fn with_roots(dir: tempfile::TempDir, roots: std::path::PathBuf) -> Self {
-        Self::with_options(dir, NixCliOptions { roots, ..NixCliOptions::default() })
+    pub(crate) fn with(change: impl FnOnce(&mut NixCliOptions)) -> Self {
+        Self::in_dir(tempfile::tempdir().unwrap(), change)
     }
 
-    pub(crate) fn with_options(dir: tempfile::TempDir, options: NixCliOptions) -> Self {
-        assert!(is_there("nix") && is_there("nix-store"), "nix and nix-store are not in PATH");
+    pub(crate) fn in_dir(dir: tempfile::TempDir, change: impl FnOnce(&mut NixCliOptions)) -> Self {
+        let exists = |program: &str| command(program).arg("--version").output().is_ok();
+        assert!(exists("nix") && exists("nix-store"), "nix and nix-store are not in PATH");
+        let [roots, uploads] = ["roots", "uploads"].map(|name| dir.path().join(name));
+        let mut options = NixCliOptions { roots, uploads, ..NixCliOptions::default() };
+        change(&mut options);
         let salt = dir.path().display().to_string();
         let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
         Self { nix: NixCli::new(options, &sandbox), dir, salt }
@@ -83,7 +85,7 @@ impl NixFixture {
     }
 
     /// Evaluates a flake with a single VM.
-    pub(crate) async fn one(&self, microvm: &str) -> EvaluatedVm {
+    pub(crate) async fn single_vm(&self, microvm: &str) -> EvaluatedVm {
         let source = self.flake(&format!("{{ web = {microvm}; }}"));
         let mut vms = self.evaluate(&source, Selection::All).await.unwrap();
         vms.pop().unwrap()
@@ -111,10 +113,6 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
 #[allow(clippy::disallowed_methods, reason = "a test prepares the store without the adapter")]
 pub(crate) fn command(program: &str) -> Command {
     Command::new(program)
-}
-
-fn is_there(program: &str) -> bool {
-    command(program).arg("--version").output().is_ok()
 }
 
 pub(crate) fn add_to_store(name: &str, tree: &std::path::Path, subdir: &str) -> LockedSource {

@@ -77,9 +77,7 @@ async fn runner_must_be_output_of_its_derivation() {
 #[tokio::test]
 #[ignore = "needs a test host"]
 async fn import_from_derivation_can_be_forbidden() {
-    let mut options = blixard_nix::NixCliOptions::default();
-    options.evaluation.allow_import_from_derivation = false;
-    let fixture = NixFixture::with_options(tempfile::tempdir().unwrap(), options);
+    let fixture = NixFixture::with(|options| options.evaluation.allow_import_from_derivation = false);
     let source = fixture.flake(r#"{ web = import (make "code" "echo 5 > $out"); }"#);
     let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
     assert!(error.to_string().contains("allow-import-from-derivation"), "{error}");
@@ -106,7 +104,7 @@ async fn evaluation_cannot_read_outside_flake() {
 async fn program_must_be_executable_file_in_store() {
     let fixture = NixFixture::new();
     let vm = fixture
-        .one(
+        .single_vm(
             r#"make "links" "
               mkdir -p $out/bin
               ln -s ${runner "other"}/bin/microvm-run $out/bin/inside

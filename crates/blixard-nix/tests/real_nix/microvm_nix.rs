@@ -74,10 +74,7 @@ async fn configuration_does_not_take_the_vm_name_of_another() {
 #[tokio::test]
 #[ignore = "needs a test host"]
 async fn guests_of_a_host_are_split_to_fit_the_memory_limit() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = blixard_nix::NixCliOptions { roots: dir.path().join("roots"), ..Default::default() };
-    options.evaluation.memory_max = 512 << 20;
-    let fixture = NixFixture::with_options(dir, options);
+    let fixture = NixFixture::with(|options| options.evaluation.memory_max = 512 << 20);
     let outputs = r#"{ nixosConfigurations.server = host (builtins.listToAttrs (builtins.genList (n: rec {
         name = "g${toString n}";
         value = guest name (rec { kept = builtins.genList (x: x) 1500000; mem = builtins.length kept; });
@@ -106,10 +103,10 @@ async fn missing_vm_error_lists_existing_guests() {
       }; }"#;
     let source = flake(&fixture, outputs);
     let [db, web] = ["nixosConfigurations.db", "nixosConfigurations.web"];
-    let all = fixture.evaluate(&source, Selection::All).await.unwrap_err();
-    assert_matches!(&all, EvaluateError::NoMicrovms { existing } if *existing == [db, web]);
-    let one = fixture.evaluate(&source, named(&["web"])).await.unwrap_err();
-    assert_matches!(&one, EvaluateError::NoSuchVm { existing, .. } if *existing == [web, db]);
+    let all_error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
+    assert_matches!(&all_error, EvaluateError::NoMicrovms { existing } if *existing == [db, web]);
+    let named_error = fixture.evaluate(&source, named(&["web"])).await.unwrap_err();
+    assert_matches!(&named_error, EvaluateError::NoSuchVm { existing, .. } if *existing == [web, db]);
 }
 
 #[tokio::test]

@@ -11,9 +11,7 @@ use super::fixture::{NixFixture, command, silent};
 
 /// A fixture whose roots the collector sees.
 fn collected() -> NixFixture {
-    let dir = tempfile::tempdir_in("/nix/var/nix/gcroots").unwrap();
-    let roots = dir.path().join("blixard");
-    NixFixture::with_roots(dir, roots)
+    NixFixture::in_dir(tempfile::tempdir_in("/nix/var/nix/gcroots").unwrap(), |_| ())
 }
 
 fn can_delete(path: &StorePath) -> bool {
@@ -24,7 +22,7 @@ fn can_delete(path: &StorePath) -> bool {
 #[ignore = "needs a test host"]
 async fn root_protects_path_until_removed() {
     let fixture = collected();
-    let vm = fixture.one(r#"runner "web""#).await;
+    let vm = fixture.single_vm(r#"runner "web""#).await;
     fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let root = RootName("acme/web/1".to_owned());
     fixture.nix.add_root(root.clone(), vm.out.clone()).await.unwrap();
@@ -40,7 +38,7 @@ async fn root_protects_path_until_removed() {
 #[ignore = "needs a test host"]
 async fn rooting_derivation_does_not_build_it() {
     let fixture = collected();
-    let vm = fixture.one(r#"runner "web""#).await;
+    let vm = fixture.single_vm(r#"runner "web""#).await;
     let root = RootName("drv".to_owned());
     fixture.nix.add_root(root.clone(), vm.drv.clone()).await.unwrap();
     assert!(!can_delete(&vm.drv));
@@ -52,7 +50,7 @@ async fn rooting_derivation_does_not_build_it() {
 #[ignore = "needs a test host"]
 async fn running_collector_is_notified_of_new_root() {
     let fixture = collected();
-    let vm = fixture.one(r#"runner "web""#).await;
+    let vm = fixture.single_vm(r#"runner "web""#).await;
     fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let mut collector = RunningCollector::start();
     let root = RootName("web/1".to_owned());

@@ -9,6 +9,7 @@ use blixard_core::ports::sandbox::{
 use parking_lot::Mutex;
 
 use super::*;
+use crate::testing::{error_line, locked_source};
 use crate::{NixCli, NixCliOptions};
 
 const COMMIT: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
@@ -157,16 +158,7 @@ async fn failure_of_the_builder_or_the_server_refuses_no_commit() {
 }
 
 fn source(subdir: &str) -> LockedSource {
-    LockedSource {
-        path: SOURCE.parse().unwrap(),
-        nar_hash: HASH.parse().unwrap(),
-        rev: None,
-        rev_count: None,
-        last_modified: None,
-        subdir: subdir.to_owned(),
-        lock: None,
-        git: None,
-    }
+    LockedSource { path: SOURCE.parse().unwrap(), subdir: subdir.to_owned(), ..locked_source() }
 }
 
 #[tokio::test]
@@ -180,9 +172,7 @@ async fn lock_file_is_checked_in_the_flakes_directory_without_a_network() {
 
 #[tokio::test]
 async fn outdated_lock_file_is_told_apart_from_an_invalid_flake() {
-    let fault = |text: &str| {
-        format!("@nix {}\n", serde_json::json!({ "action": "msg", "level": 0, "msg": text, "raw_msg": text }))
-    };
+    let fault = |text: &str| error_line(text) + "\n";
     for (stderr, expected) in [
         (fault("flake requires lock file changes"), "flake.lock does not match the inputs in flake.nix"),
         (fault(&format!("syntax error in {SOURCE}/flake.nix")), "syntax error in flake.nix"),
