@@ -32,7 +32,7 @@ impl BlockFile {
 
     /// Appends blocks to `out`, with one read for each consecutive run. The file's last block is padded with zeros.
     pub(crate) fn read(&self, numbers: &[u32], out: &mut Vec<u8>) -> io::Result<()> {
-        for run in numbers.chunk_by(|one, next| one.checked_add(1) == Some(*next)) {
+        for run in numbers.chunk_by(|number, next| number.checked_add(1) == Some(*next)) {
             let offset = u64::from(run.first().copied().unwrap_or_default()) * BLOCK_BYTES as u64;
             let (start, length) = (out.len(), run.len() * BLOCK_BYTES);
             let present =

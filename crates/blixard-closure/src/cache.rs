@@ -18,18 +18,17 @@ mod route;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::signer::Signer;
-use blixard_model::PathRecord;
-use bytes::Bytes;
-use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use hyper::header::{
     ACCEPT_RANGES, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderValue, RANGE,
     WWW_AUTHENTICATE,
 };
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -38,7 +37,7 @@ use tokio::task::JoinSet;
 use self::access::Token;
 use self::idle_timeout::IdleTimeout;
 use self::index::PathIndex;
-use self::range::Part;
+use self::range::{Part, RangeRequest};
 use self::route::Route;
 
 /// Maximum number of concurrent connections. Further ones wait in the accept queue.
@@ -50,8 +49,6 @@ const NARS_MAX: usize = 32;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Substituter priority. Lower wins, and the public NixOS cache has 40.
 const PRIORITY: u32 = 30;
-
-type Answer = Response<BoxBody<Bytes, std::io::Error>>;
 
 #[derive(Clone)]
 pub struct CacheOptions {
@@ -122,29 +119,31 @@ impl Cache {
             .await
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Answer {
+    async fn answer(&self, request: Request<Incoming>) -> Response {
         let head = request.headers();
-        let shown = head.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        if self.0.token.as_ref().is_some_and(|token| !token.admits(shown)) {
-            let challenge = HeaderValue::from_static("Basic realm=\"blixard\"");
-            return with(plain(StatusCode::UNAUTHORIZED, "a token is required"), WWW_AUTHENTICATE, challenge);
+        let credentials = head.get(AUTHORIZATION).map(HeaderValue::as_bytes);
+        if self.0.token.as_ref().is_some_and(|token| !token.admits(credentials)) {
+            let challenge = [(WWW_AUTHENTICATE, "Basic realm=\"blixard\"")];
+            return (challenge, plain(StatusCode::UNAUTHORIZED, "a token is required")).into_response();
         }
         if request.method() != Method::GET && request.method() != Method::HEAD {
             return plain(StatusCode::METHOD_NOT_ALLOWED, "this cache is read-only");
         }
         let range = head.get(RANGE).and_then(|range| range.to_str().ok()).map(str::to_owned);
-        let answer = match Route::of(request.uri().path()) {
-            Route::CacheInfo => text("text/x-nix-cache-info", cache_info()),
-            Route::NarInfo(hash) => self.narinfo(&hash).await,
-            Route::Nar { hash, nar_hash } => {
-                self.nar(&hash, &nar_hash, range.as_deref(), request.method() == Method::HEAD).await
+        let head_only = request.method() == Method::HEAD;
+        let response = match Route::of(request.uri().path()) {
+            Route::CacheInfo => {
+                let info = format!("StoreDir: /nix/store\nWantMassQuery: 1\nPriority: {PRIORITY}\n");
+                text("text/x-nix-cache-info", info.into_bytes())
             }
+            Route::NarInfo(hash) => self.narinfo(&hash).await,
+            Route::Nar { hash, nar_hash } => self.nar(&hash, &nar_hash, range.as_deref(), head_only).await,
             Route::Other => not_found(),
         };
-        if request.method() == Method::HEAD { answer.map(|_| body::empty()) } else { answer }
+        if head_only { response.map(|_| Body::empty()) } else { response }
     }
 
-    async fn narinfo(&self, hash: &str) -> Answer {
+    async fn narinfo(&self, hash: &str) -> Response {
         match self.0.index.find(hash).await {
             Ok(Some(record)) => {
                 let written = narinfo::write(&record, &self.0.options.key_name, self.0.signer.as_ref());
@@ -155,39 +154,35 @@ impl Cache {
         }
     }
 
-    async fn nar(&self, hash: &str, nar_hash: &str, range: Option<&str>, head_only: bool) -> Answer {
+    async fn nar(&self, hash: &str, nar_hash: &str, range: Option<&str>, head_only: bool) -> Response {
         let record = match self.0.index.find(hash).await {
             Ok(Some(record)) if narinfo::nar_hash_text(&record) == nar_hash => record,
             Ok(_) => return not_found(),
             Err(reason) => return failed(&reason),
         };
         let size = record.nar_size;
-        let (part, status) = match range.map(|range| range::parse(range, size)) {
-            None | Some(range::RangeRequest::Whole) => (Part { from: 0, length: size }, StatusCode::OK),
-            Some(range::RangeRequest::Part(part)) => (part, StatusCode::PARTIAL_CONTENT),
-            Some(range::RangeRequest::Nothing) => {
-                let none = plain(StatusCode::RANGE_NOT_SATISFIABLE, "range not satisfiable");
-                return with(none, CONTENT_RANGE, value(&format!("bytes */{size}")));
+        let requested = match range.map_or(RangeRequest::Whole, |range| range::parse(range, size)) {
+            RangeRequest::Whole => None,
+            RangeRequest::Part(part) => Some(part),
+            RangeRequest::Nothing => {
+                let refusal = plain(StatusCode::RANGE_NOT_SATISFIABLE, "range not satisfiable");
+                return ([(CONTENT_RANGE, format!("bytes */{size}"))], refusal).into_response();
             }
         };
-        let body = if head_only { body::empty() } else { self.packed(record, part).await };
-        let mut answer = Response::new(body);
-        *answer.status_mut() = status;
-        let answer = with(answer, CONTENT_TYPE, HeaderValue::from_static("application/x-nix-nar"));
-        let answer = with(answer, CONTENT_LENGTH, HeaderValue::from(part.length));
-        let answer = with(answer, ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-        if status != StatusCode::PARTIAL_CONTENT {
-            return answer;
-        }
-        let last = part.from + part.length - 1;
-        with(answer, CONTENT_RANGE, value(&format!("bytes {}-{last}/{size}", part.from)))
-    }
-
-    async fn packed(&self, record: PathRecord, part: Part) -> BoxBody<Bytes, std::io::Error> {
-        match Arc::clone(&self.0.nars).acquire_owned().await {
-            Ok(permit) => body::packed(record, part, permit),
-            Err(_) => body::empty(),
-        }
+        let part = requested.unwrap_or(Part { from: 0, length: size });
+        let body = if !head_only && let Ok(permit) = Arc::clone(&self.0.nars).acquire_owned().await {
+            body::packed(record, part, permit)
+        } else {
+            Body::empty()
+        };
+        let headers = [
+            (CONTENT_TYPE, HeaderValue::from_static("application/x-nix-nar")),
+            (CONTENT_LENGTH, HeaderValue::from(part.length)),
+            (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
+        ];
+        let Some(Part { from, length }) = requested else { return (headers, body).into_response() };
+        let content_range = [(CONTENT_RANGE, format!("bytes {from}-{}/{size}", from + length - 1))];
+        (StatusCode::PARTIAL_CONTENT, headers, content_range, body).into_response()
     }
 }
 
@@ -196,42 +191,27 @@ impl Cache {
 pub(crate) fn fuzz(text: &str) {
     let _ = Route::of(text);
     let size = text.len() as u64 + 1;
-    if let range::RangeRequest::Part(part) = range::parse(text, size) {
+    if let RangeRequest::Part(part) = range::parse(text, size) {
         assert!(part.length > 0 && part.from + part.length <= size, "{text:?} of {size}");
     }
 }
 
-fn cache_info() -> Vec<u8> {
-    format!("StoreDir: /nix/store\nWantMassQuery: 1\nPriority: {PRIORITY}\n").into_bytes()
+fn text(kind: &'static str, bytes: Vec<u8>) -> Response {
+    let headers =
+        [(CONTENT_TYPE, HeaderValue::from_static(kind)), (CONTENT_LENGTH, HeaderValue::from(bytes.len()))];
+    (headers, Body::from(bytes)).into_response()
 }
 
-fn text(kind: &'static str, bytes: Vec<u8>) -> Answer {
-    let length = HeaderValue::from(bytes.len());
-    let answer = Response::new(body::full(bytes));
-    with(with(answer, CONTENT_TYPE, HeaderValue::from_static(kind)), CONTENT_LENGTH, length)
-}
-
-fn plain(status: StatusCode, words: &str) -> Answer {
-    let mut answer = text("text/plain", words.as_bytes().to_vec());
-    *answer.status_mut() = status;
-    answer
+fn plain(status: StatusCode, message: &str) -> Response {
+    (status, text("text/plain", message.into())).into_response()
 }
 
 /// The response that tells Nix that this cache lacks the path.
-fn not_found() -> Answer {
+fn not_found() -> Response {
     plain(StatusCode::NOT_FOUND, "404")
 }
 
-fn failed(reason: &str) -> Answer {
+fn failed(reason: &str) -> Response {
     tracing::warn!(reason, "binary cache request failed");
     plain(StatusCode::SERVICE_UNAVAILABLE, "the Nix store is unavailable")
-}
-
-fn with(mut answer: Answer, name: hyper::header::HeaderName, value: HeaderValue) -> Answer {
-    answer.headers_mut().insert(name, value);
-    answer
-}
-
-fn value(text: &str) -> HeaderValue {
-    HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
 }

@@ -12,7 +12,6 @@ mod delta;
 mod manifest;
 mod peer;
 mod session;
-mod stream;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, He
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::transfer::PeerFault;
 use blixard_model::{ClosureRef, NodeId, VmId};
+use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::Downloads;
@@ -43,6 +43,11 @@ async fn connect(access: &dyn PeerAccess, node: NodeId) -> Result<Channel, PeerF
     let late = |_| PeerFault::Broken(format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()));
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, access.channel(node)).await.map_err(late)?;
     connected.map_err(PeerFault::Broken)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
+fn broken(status: Status) -> PeerFault {
+    PeerFault::Broken(status.message().to_owned())
 }
 
 /// Fetches one closure at a time.

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::nar::hasher::NarHasher;
 use crate::nar::parse::{Chunk, NarStream, Piece, read_pieces};
+use crate::nar::put_string;
 use crate::{cache, import};
 
 /// Fuzzes peer messages and the protocol between the daemon and the importer.
@@ -57,21 +58,16 @@ const WORDS: [&[u8]; 16] = [
 /// Turns random bytes into NAR-like input: each byte selects a keyword, a short string or raw bytes.
 fn nar_like(data: &[u8]) -> Vec<u8> {
     let (mut out, mut rest) = (Vec::new(), data);
-    let text = |out: &mut Vec<u8>, bytes: &[u8]| {
-        out.extend((bytes.len() as u64).to_le_bytes());
-        out.extend(bytes);
-        out.resize(out.len().next_multiple_of(8), 0);
-    };
     while let Some((first, more)) = rest.split_first() {
         let length = usize::from(first % 32).min(more.len());
         let (taken, left) = more.split_at(length);
         rest = match first / 32 {
             0..=3 => {
-                text(&mut out, WORDS.get(usize::from(first % 16)).copied().unwrap_or_default());
+                put_string(&mut out, WORDS.get(usize::from(first % 16)).copied().unwrap_or_default());
                 more
             }
             4 | 5 => {
-                text(&mut out, taken);
+                put_string(&mut out, taken);
                 left
             }
             _ => {
@@ -97,21 +93,15 @@ fn read_nar(data: &Bytes) {
     assert!(sent.is_ok(), "the channel is full");
     let mut stream = NarStream::new(chunks);
     let _ = stream.next_nar();
-    let (mut hasher, mut open, mut depth) = (NarHasher::new(), None, 0_u32);
+    let mut hasher = NarHasher::new();
+    let mut open = None;
     let read = read_pieces(&mut stream, |piece| {
-        let some = |name: &[u8]| if depth == 0 { None } else { Some(name.to_vec()) };
         match piece {
-            Piece::Directory { name } => {
-                hasher.start_directory(some(name).as_deref());
-                depth += 1;
-            }
-            Piece::Up => {
-                hasher.end();
-                depth -= 1;
-            }
-            Piece::Symlink { name, target } => hasher.symlink(some(name).as_deref(), target),
+            Piece::Directory { name } => hasher.start_directory(name),
+            Piece::Up => hasher.end(),
+            Piece::Symlink { name, target } => hasher.symlink(name, target),
             Piece::File { name, executable, size } => {
-                hasher.start_file(some(name).as_deref(), executable, size);
+                hasher.start_file(name, executable, size);
                 open = Some((size, size));
             }
             Piece::Data(bytes) => {

@@ -41,26 +41,15 @@ pub(crate) struct Extent<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// The paths that the store lacks, and the store's disk space.
-    Missing {
-        store: Space,
-        paths: Vec<u32>,
-    },
+    Missing { store: Space, paths: Vec<u32> },
     /// A store path was unpacked, and has the expected hash and size.
-    Landed {
-        stream_id: u8,
-        path: u32,
-    },
+    Landed { stream_id: u8, path: u32 },
     /// The received data is not the expected content of the store path.
-    Refused {
-        stream_id: u8,
-        path: u32,
-        reason: String,
-    },
+    Refused { stream_id: u8, path: u32, reason: String },
     /// All paths are registered in the Nix database.
     Registered,
-    Failed {
-        reason: String,
-    },
+    /// The import has ended without registering a path.
+    Failed { reason: String },
 }
 
 impl fmt::Display for Answer {

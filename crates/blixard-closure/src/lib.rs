@@ -14,6 +14,8 @@ mod key;
 mod limits;
 mod nar;
 mod serve;
+#[cfg(test)]
+mod testing;
 
 pub use cache::{Cache, CacheOptions};
 pub use downloads::Downloads;

@@ -32,6 +32,13 @@ pub(crate) fn pack(path: &Path, send: impl FnMut(Bytes, bool) -> io::Result<()>)
     (chunks.send)(rest, true)
 }
 
+/// Appends a string as NARs and nix-daemon encode it: its length, then its bytes, padded to a multiple of eight.
+pub(crate) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend((bytes.len() as u64).to_le_bytes());
+    out.extend(bytes);
+    out.resize(out.len().next_multiple_of(8), 0);
+}
+
 struct Chunks<F> {
     buffer: BytesMut,
     send: F,

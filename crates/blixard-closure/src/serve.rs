@@ -20,7 +20,7 @@ use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::relay::RelayChains;
 use blixard_core::store::transfer::may_serve;
-use blixard_model::{ClosureRef, Manifest, NodeId};
+use blixard_model::{ClosureRef, Manifest, NodeId, PathRecord};
 use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -104,10 +104,8 @@ impl ClosureServer {
         let listed = self.store.closure(closure.root.clone()).await;
         let manifest = Arc::new(listed.map_err(|error| Status::unavailable(blixard_model::chain(&error)))?);
         if manifest.digest() != closure.closure_digest {
-            return Err(Status::not_found(format!(
-                "the closure of {} has a different digest on this node",
-                closure.root
-            )));
+            let reason = format!("the closure of {} has a different digest on this node", closure.root);
+            return Err(Status::not_found(reason));
         }
         let mut kept = self.manifests.lock();
         kept.push_front((closure.clone(), Arc::clone(&manifest)));
@@ -123,19 +121,19 @@ impl ClosureServer {
 
     /// Waits for an upload slot. The per-node slot is taken first, so that one node cannot starve others.
     async fn turn(&self, caller: Option<NodeId>) -> Result<UploadSlot, Status> {
-        let over = |_| Status::unavailable("this node is shutting down");
+        let shutting_down = |_| Status::unavailable("this node is shutting down");
         let node_slots = caller.map(|node| {
             let mut nodes = self.of_nodes.lock();
             let room = || Arc::new(Semaphore::new(self.limits.uploads_per_node.max(1)));
             Arc::clone(nodes.entry(node).or_insert_with(room))
         });
         let node_permit = match node_slots {
-            Some(slots) => Some(slots.acquire_owned().await.map_err(over)?),
+            Some(slots) => Some(slots.acquire_owned().await.map_err(shutting_down)?),
             None => None,
         };
         Ok(UploadSlot {
-            _own: node_permit,
-            _all: Arc::clone(&self.uploads).acquire_owned().await.map_err(over)?,
+            _of_node: node_permit,
+            _all: Arc::clone(&self.uploads).acquire_owned().await.map_err(shutting_down)?,
         })
     }
 
@@ -153,7 +151,7 @@ impl ClosureServer {
 
 /// Permission for one concurrent closure upload, released on drop.
 struct UploadSlot {
-    _own: Option<OwnedSemaphorePermit>,
+    _of_node: Option<OwnedSemaphorePermit>,
     _all: OwnedSemaphorePermit,
 }
 
@@ -209,22 +207,17 @@ impl ClosureService for ClosureServer {
 
 /// Forwards a caller's requests for store paths, in order, to the thread that packs NARs. Any other message ends the
 /// stream with an error.
-async fn forward_requests(mut requests: Streaming<FetchRequest>, wants: mpsc::Sender<Work>) {
+async fn forward_requests(mut requests: Streaming<FetchRequest>, wants: mpsc::Sender<Result<u32, Status>>) {
     while let Some(request) = requests.next().await {
-        let work = match request.map(|request| request.request) {
-            Ok(Some(fetch_request::Request::Want(path))) => Work::Pack(path),
-            Ok(_) => Work::Fail(Status::invalid_argument("expected a path index")),
+        let wanted = match request.map(|request| request.request) {
+            Ok(Some(fetch_request::Request::Want(path))) => Ok(path),
+            Ok(_) => Err(Status::invalid_argument("expected a path index")),
             Err(_) => return,
         };
-        if wants.send(work).await.is_err() {
+        if wants.send(wanted).await.is_err() {
             return;
         }
     }
-}
-
-enum Work {
-    Pack(u32),
-    Fail(Status),
 }
 
 struct Packer {
@@ -235,13 +228,9 @@ struct Packer {
 
 impl Packer {
     /// Sends the requested store paths as NARs, until the requests end or the caller disconnects.
-    fn run(&self, mut wanted: mpsc::Receiver<Work>) {
-        while let Some(work) = wanted.blocking_recv() {
-            let packed = match work {
-                Work::Pack(path) => self.pack(path),
-                Work::Fail(status) => Err(status),
-            };
-            if let Err(status) = packed {
+    fn run(&self, mut wanted: mpsc::Receiver<Result<u32, Status>>) {
+        while let Some(path) = wanted.blocking_recv() {
+            if let Err(status) = path.and_then(|path| self.pack(path)) {
                 let _ = self.sender.blocking_send(Err(status));
                 return;
             }
@@ -249,9 +238,7 @@ impl Packer {
     }
 
     fn pack(&self, path: u32) -> Result<(), Status> {
-        let record = self.manifest.records().get(path as usize);
-        let record =
-            record.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
+        let record = record_at(&self.manifest, path)?;
         nar::pack(record.path.as_path(), |data, last| {
             if let Some(delay) = self.throttle.delay(data.len()) {
                 std::thread::sleep(delay);
@@ -261,6 +248,11 @@ impl Packer {
         })
         .map_err(|error| Status::unavailable(format!("{}: {}", record.path, blixard_model::chain(&error))))
     }
+}
+
+fn record_at(manifest: &Manifest, path: u32) -> Result<&PathRecord, Status> {
+    let record = manifest.records().get(path as usize);
+    record.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))
 }
 
 #[cfg(test)]

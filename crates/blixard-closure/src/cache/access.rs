@@ -6,29 +6,29 @@ pub(super) struct Token(pub(super) String);
 
 impl Token {
     /// Whether the `Authorization` header carries the binary cache's access token.
-    pub(super) fn admits(&self, shown: Option<&[u8]>) -> bool {
-        let Some((scheme, rest)) = shown.and_then(split) else { return false };
+    pub(super) fn admits(&self, presented: Option<&[u8]>) -> bool {
+        let Some((scheme, rest)) = presented.and_then(split) else { return false };
         match scheme.to_ascii_lowercase().as_slice() {
-            b"bearer" => self.is(rest),
+            b"bearer" => self.matches(rest),
             b"basic" => BASE64.decode(rest).is_ok_and(|pair| {
                 let password = pair.splitn(2, |byte| *byte == b':').nth(1);
-                password.is_some_and(|password| self.is(password))
+                password.is_some_and(|password| self.matches(password))
             }),
             _ => false,
         }
     }
 
-    /// Compares `shown` with the access token in constant time.
-    fn is(&self, shown: &[u8]) -> bool {
+    /// Compares `presented` with the access token in constant time.
+    fn matches(&self, presented: &[u8]) -> bool {
         let token = self.0.as_bytes();
-        let differing = token.iter().zip(shown).fold(0, |differing, (a, b)| differing | (a ^ b));
-        token.len() == shown.len() && differing == 0
+        let differing = token.iter().zip(presented).fold(0, |differing, (a, b)| differing | (a ^ b));
+        token.len() == presented.len() && differing == 0
     }
 }
 
-fn split(shown: &[u8]) -> Option<(&[u8], &[u8])> {
-    let space = shown.iter().position(|byte| *byte == b' ')?;
-    let (scheme, rest) = shown.split_at_checked(space)?;
+fn split(presented: &[u8]) -> Option<(&[u8], &[u8])> {
+    let space = presented.iter().position(|byte| *byte == b' ')?;
+    let (scheme, rest) = presented.split_at_checked(space)?;
     Some((scheme, rest.trim_ascii()))
 }
 

@@ -1,14 +1,11 @@
-//! Response bodies of the binary cache.
+//! The body of a NAR, which is packed while it is sent.
 
 use std::io;
 
+use axum::body::Body;
 use blixard_model::PathRecord;
 use bytes::{Buf as _, Bytes};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
-use hyper::body::Frame;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::range::Part;
@@ -17,19 +14,9 @@ use crate::nar;
 /// Number of chunks that may wait for the network (1 MiB in total).
 const CHUNKS_QUEUED: usize = 4;
 
-pub(super) type Body = BoxBody<Bytes, io::Error>;
-
-pub(super) fn empty() -> Body {
-    Empty::new().map_err(|never| match never {}).boxed()
-}
-
-pub(super) fn full(bytes: Vec<u8>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
-}
-
 /// Streams a byte range of a path's NAR. The packing thread ends when the body is dropped.
 pub(super) fn packed(record: PathRecord, part: Part, permit: OwnedSemaphorePermit) -> Body {
-    let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED);
+    let (sender, chunks) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_QUEUED);
     drop(tokio::task::spawn_blocking(move || {
         let _permit = permit;
         let mut window = Window { skip: part.from, left: part.length };
@@ -45,7 +32,7 @@ pub(super) fn packed(record: PathRecord, part: Part, permit: OwnedSemaphorePermi
             let _ = sender.blocking_send(Err(error));
         }
     }));
-    StreamBody::new(ReceiverStream::new(chunks).map(|chunk| chunk.map(Frame::data))).boxed()
+    Body::from_stream(ReceiverStream::new(chunks))
 }
 
 /// The byte range of a stream that remains to be sent.

@@ -48,8 +48,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<S> {
         }
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(TIMEOUT)));
         ready!(stalled.as_mut().poll(context));
-        let words = format!("the client has read nothing for {} s", TIMEOUT.as_secs());
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, words)))
+        let reason = format!("the client has read nothing for {} s", TIMEOUT.as_secs());
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

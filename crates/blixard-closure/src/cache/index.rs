@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::NixStore;
 use blixard_core::store::gc_roots::RootName;
-use blixard_model::{PathRecord, StorePath};
+use blixard_model::{PathRecord, StorePath, chain};
 use tokio::sync::Mutex;
 
-/// Length of the hash in a store path.
-const HASH_DIGITS: usize = 32;
+use super::route::HASH_DIGITS;
 
 /// The closures of this node's GC roots. Rebuilt when the set of roots changes.
 pub(super) struct PathIndex {
@@ -32,7 +31,7 @@ impl PathIndex {
     pub(super) async fn find(&self, hash: &str) -> Result<Option<PathRecord>, String> {
         // Holding the lock makes a burst of requests rebuild the index only once after the GC roots change.
         let mut listed = self.listed.lock().await;
-        let roots = self.store.roots().await.map_err(|error| blixard_model::chain(&error))?;
+        let roots = self.store.roots().await.map_err(|error| chain(&error))?;
         if roots != listed.roots {
             *listed = self.list(roots).await?;
         }
@@ -44,10 +43,9 @@ impl PathIndex {
         let mut targets: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
         targets.sort();
         targets.dedup();
-        let missing =
-            self.store.missing(targets.clone()).await.map_err(|error| blixard_model::chain(&error))?;
+        let missing = self.store.missing(targets.clone()).await.map_err(|error| chain(&error))?;
         targets.retain(|path| !missing.contains(path));
-        let manifests = self.store.closures(targets).await.map_err(|error| blixard_model::chain(&error))?;
+        let manifests = self.store.closures(targets).await.map_err(|error| chain(&error))?;
         let records = manifests.iter().flat_map(blixard_model::Manifest::records);
         let keyed = records.filter_map(|record| {
             let hash = record.path.basename().get(..HASH_DIGITS)?;

@@ -1,20 +1,18 @@
 //! Maps the path of a request to a route.
 
 /// Lengths of a store path hash and of a NAR hash in Nix's base 32.
-const HASH_DIGITS: usize = 32;
+pub(super) const HASH_DIGITS: usize = 32;
 const NAR_HASH_DIGITS: usize = 52;
 const BASE32: &[u8] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
+    /// The kind of store.
     CacheInfo,
     /// The narinfo of the store path with this hash.
     NarInfo(String),
     /// A NAR, at the URL that its narinfo gives.
-    Nar {
-        hash: String,
-        nar_hash: String,
-    },
+    Nar { hash: String, nar_hash: String },
     /// The URL path matches no route of the binary cache.
     Other,
 }

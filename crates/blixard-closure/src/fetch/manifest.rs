@@ -10,9 +10,8 @@ use blixard_core::ports::closure::FetchError;
 use blixard_core::store::transfer::PeerFault;
 use blixard_model::{ClosureRef, Manifest, NodeId};
 use tokio_stream::StreamExt as _;
-use tonic::Status;
 
-use super::PeerAccess;
+use super::{PeerAccess, broken};
 
 /// Number of attempts per peer to fetch a closure's manifest, and the delay between them.
 const ROUNDS: u32 = 3;
@@ -58,7 +57,6 @@ fn order(peers: &[NodeId], faults: &BTreeMap<NodeId, PeerFault>) -> Vec<NodeId> 
 }
 
 async fn of_peer(access: &dyn PeerAccess, closure: &ClosureRef, peer: NodeId) -> Result<Manifest, PeerFault> {
-    let broken = |status: Status| PeerFault::Broken(status.message().to_owned());
     let read = async {
         let channel = super::connect(access, peer).await?;
         let mut client = ClosureServiceClient::new(channel);

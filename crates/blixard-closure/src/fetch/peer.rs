@@ -2,6 +2,7 @@
 //! is dropped.
 
 use std::collections::VecDeque;
+use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +12,16 @@ use blixard_api::v1::{FetchRequest, NarPart, fetch_request};
 use blixard_convert::fetch_closure;
 use blixard_core::store::transfer::{NextRequest, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
 use blixard_model::NodeId;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
+use super::broken;
 use super::session::FetchSession;
-use super::stream::{self, StreamEnd};
+use crate::import::ImporterOrder;
+use crate::import::client::{FrameWriter, Pipe};
 use crate::limits::{ANSWER_MAX, STALLED_AFTER};
-use crate::nar::parse::Chunk;
+use crate::nar::parse::{Chunk, NarStream, PiecesError, read_pieces};
 
 /// Fetches store paths from one peer until the closure is complete or the peer is excluded for failing.
 pub(super) async fn run(session: Arc<FetchSession>, index: PeerIndex, node: NodeId) {
@@ -50,7 +53,12 @@ struct Expected {
 /// Fetches store paths over one gRPC stream from a peer, until all are imported.
 async fn stream(session: &Arc<FetchSession>, index: PeerIndex, node: NodeId) -> Result<(), PeerFault> {
     let mut changes = session.changes();
-    wait_for_work(session, &mut changes).await;
+    // Wait until there is a store path to request, to avoid opening an idle stream to the peer.
+    while !session.transfer().has_work() {
+        if changes.changed().await.is_err() {
+            break;
+        }
+    }
     let channel = super::connect(session.access.as_ref(), node).await?;
     let (wants, requests) = mpsc::channel(WINDOW_PATHS + 1);
     let _ = wants.try_send(fetch_closure(&session.closure));
@@ -61,27 +69,18 @@ async fn stream(session: &Arc<FetchSession>, index: PeerIndex, node: NodeId) -> 
     let answer = tokio::time::timeout(ANSWER_MAX, client.fetch(ReceiverStream::new(requests))).await;
     let late =
         |_| PeerFault::Broken(format!("the peer did not start serving within {} s", ANSWER_MAX.as_secs()));
-    let parts = answer.map_err(late)?.map_err(|status| broken(&status))?.into_inner();
+    let parts = answer.map_err(late)?.map_err(broken)?.into_inner();
 
     let (chunks, received) = mpsc::channel(session.limits.chunks());
     let number = u8::try_from(index.0).unwrap_or(u8::MAX);
     let pipe = session.pipe.clone();
-    let worker = tokio::task::spawn_blocking(move || stream::run(pipe, number, received));
+    let worker = tokio::task::spawn_blocking(move || parse_nars(pipe, number, received));
     let streamed = receive(session, index, parts, wants, chunks).await;
     match worker.await {
-        Ok(StreamEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),
-        Ok(StreamEnd::Drained) => streamed,
+        Ok(Ok(StreamEnd::Malformed { path, reason })) => Err(lied(session, path, &reason)),
+        Ok(Ok(StreamEnd::Drained)) => streamed,
         // The importer process has failed. It reports the cause, and the closure fetch ends with that error.
-        Ok(StreamEnd::NoImporter) | Err(_) => std::future::pending().await,
-    }
-}
-
-/// Waits until there is a store path to request, to avoid opening an idle stream to the peer.
-async fn wait_for_work(session: &FetchSession, changes: &mut watch::Receiver<u64>) {
-    while !session.transfer().has_work() {
-        if changes.changed().await.is_err() {
-            return;
-        }
+        Ok(Err(_)) | Err(_) => std::future::pending().await,
     }
 }
 
@@ -107,7 +106,7 @@ async fn receive(
                 let part = part.map_err(|_| {
                     PeerFault::Broken(format!("the peer has sent nothing for {} s", STALLED_AFTER.as_secs()))
                 })?;
-                let part = part.map_err(|status| broken(&status))?;
+                let part = part.map_err(broken)?;
                 let part = part.ok_or_else(|| PeerFault::Broken("the peer closed the stream".to_owned()))?;
                 let chunk = expected.take(session, part)?;
                 session.throttle.wait(chunk.data.len()).await;
@@ -169,11 +168,41 @@ fn request_paths(
     }
 }
 
-fn broken(status: &Status) -> PeerFault {
-    PeerFault::Broken(status.message().to_owned())
-}
-
 fn lied(session: &FetchSession, path: u32, reason: &str) -> PeerFault {
     let name = session.record(path).map_or_default(|record| record.path.to_string());
     PeerFault::Lied(format!("{name}: {reason}"))
+}
+
+/// Why the parsing of a peer's NAR stream ended.
+enum StreamEnd {
+    /// All data from the peer was read.
+    Drained,
+    /// The data is not a valid NAR.
+    Malformed { path: u32, reason: String },
+}
+
+/// Parses the NARs of one peer stream, and passes them to the importer. Blocks. Fails if the importer closes its pipe.
+fn parse_nars(pipe: Pipe, stream_id: u8, chunks: mpsc::Receiver<Chunk>) -> io::Result<StreamEnd> {
+    let mut stream = NarStream::new(chunks);
+    let mut writer = FrameWriter::new(pipe, stream_id);
+    while let Some(path) = stream.next_nar() {
+        writer.put(ImporterOrder::Begin(path))?;
+        if let Err(error) = read_pieces(&mut stream, |piece| writer.put(ImporterOrder::Piece(piece))) {
+            let end = match error {
+                PiecesError::Sink(error) => return Err(error),
+                PiecesError::Interrupted => StreamEnd::Drained,
+                PiecesError::Malformed(error) => StreamEnd::Malformed { path, reason: error.to_string() },
+            };
+            writer.put(ImporterOrder::Abort)?;
+            writer.flush()?;
+            return Ok(end);
+        }
+        writer.put(ImporterOrder::End)?;
+        // Batch small store paths for the importer, but flush as soon as no data from the peer is waiting.
+        if stream.is_idle() {
+            writer.flush()?;
+        }
+    }
+    writer.flush()?;
+    Ok(StreamEnd::Drained)
 }

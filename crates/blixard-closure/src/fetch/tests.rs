@@ -4,11 +4,11 @@ mod peers;
 
 use std::ffi::OsString;
 
-use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
+use blixard_fakes::nix::FakeNix;
 use blixard_model::{Manifest, PathRecord, Sha256Hash};
-use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
+use crate::testing::Monotonic;
 use peers::{Peers, nar_size};
 
 const MIB: u64 = 1 << 20;
@@ -17,27 +17,10 @@ const PIPE: u64 = MIB;
 /// Bytes that a peer has produced but not sent: its buffers and the in-memory connection.
 const UNSENT: u64 = MIB;
 
-pub(super) struct Monotonic;
-
-impl Clock for Monotonic {
-    fn wall(&self) -> UnixMillis {
-        UnixMillis(0)
-    }
-
-    fn boot(&self) -> BootMillis {
-        let now = clock_gettime(ClockId::Monotonic);
-        BootMillis(u64::try_from(now.tv_sec * 1000 + now.tv_nsec / 1_000_000).unwrap())
-    }
-
-    fn raw(&self) -> RawMillis {
-        RawMillis(0)
-    }
-}
-
 /// A closure whose paths are files of `bytes` zeros.
 pub(super) fn closure(paths: u32, bytes: u64) -> Manifest {
     let record = |number: u32| PathRecord {
-        path: format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{number:04}").parse().unwrap(),
+        path: path(number),
         nar_hash: Sha256Hash::of(&number.to_le_bytes()),
         nar_size: nar_size(bytes),
         references: (number == 0).then_some(1..paths).into_iter().flatten().map(path).collect(),
@@ -49,16 +32,13 @@ fn path(number: u32) -> blixard_model::StorePath {
     format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{number:04}").parse().unwrap()
 }
 
+fn shell(script: &str) -> ImporterCommand {
+    ImporterCommand(["sh", "-c", script].map(OsString::from).to_vec())
+}
+
 fn fetcher(peers: &Arc<Peers>, importer: &str, limits: FetchLimits) -> Fetcher {
-    let importer = ["sh", "-c", importer].map(OsString::from).to_vec();
-    let access: Arc<dyn PeerAccess> = Arc::clone(peers) as Arc<dyn PeerAccess>;
-    Fetcher::new(
-        access,
-        Arc::new(blixard_fakes::nix::FakeNix::new()),
-        ImporterCommand(importer),
-        Arc::new(Monotonic),
-        limits,
-    )
+    let access = Arc::clone(peers) as Arc<dyn PeerAccess>;
+    Fetcher::new(access, Arc::new(FakeNix::new()), shell(importer), Arc::new(Monotonic), limits)
 }
 
 async fn fetch(fetcher: &Fetcher, manifest: &Manifest, nodes: u64) -> Result<HeldClosure, FetchError> {
@@ -66,9 +46,9 @@ async fn fetch(fetcher: &Fetcher, manifest: &Manifest, nodes: u64) -> Result<Hel
     fetcher.fetch("web".parse().unwrap(), manifest.closure_ref().unwrap(), nodes, Arc::new(|_| {})).await
 }
 
-async fn until(what: &str, mut there: impl FnMut() -> bool) {
+async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
     let wait = async {
-        while !there() {
+        while !is_reached() {
             tokio::task::yield_now().await;
         }
     };
@@ -80,11 +60,11 @@ async fn until(what: &str, mut there: impl FnMut() -> bool) {
 /// An importer that lists the missing paths, reads nothing, and exits when `dir` is removed.
 fn stalled_importer(paths: u32, dir: &std::path::Path) -> String {
     let waits = format!("while [ -d {} ]; do sleep 0.05; done", dir.display());
-    format!("echo missing 99999999999 99999999999 {}; {waits}", places(paths))
+    format!("echo missing 99999999999 99999999999 {}; {waits}", indexes(paths))
 }
 
-fn places(paths: u32) -> String {
-    (0..paths).map(|place| place.to_string()).collect::<Vec<_>>().join(" ")
+fn indexes(paths: u32) -> String {
+    (0..paths).map(|index| index.to_string()).collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test]
@@ -105,8 +85,8 @@ async fn stalled_importer_keeps_memory_within_limit() {
         ended = &mut fetching => panic!("{ended:?}"),
         sent = watch => sent,
     };
-    let most = limits.memory + PIPE + 2 * UNSENT;
-    assert!(sent <= most, "peers sent {sent} bytes, the limit is {most}");
+    let bytes_max = limits.memory + PIPE + 2 * UNSENT;
+    assert!(sent <= bytes_max, "peers sent {sent} bytes, the limit is {bytes_max}");
 }
 
 #[tokio::test]
@@ -114,7 +94,7 @@ async fn peer_limit_is_respected() {
     let manifest = closure(8, 1000);
     let limits = FetchLimits { peers: 2, ..FetchLimits::default() };
     let peers = Peers::of(&manifest, 3, limits.window());
-    let importer = format!("echo missing 99999999999 99999999999 {}; cat > /dev/null", places(8));
+    let importer = format!("echo missing 99999999999 99999999999 {}; cat > /dev/null", indexes(8));
     let fetcher = fetcher(&peers, &importer, limits);
     let mut fetching = std::pin::pin!(fetch(&fetcher, &manifest, 3));
     tokio::select! {
@@ -162,16 +142,7 @@ async fn cancelled_fetch_stops_importer_and_can_be_repeated() {
     }
     let importer = "echo missing 99999999999 99999999999 0 1; head -c 1000000 > /dev/null; echo landed 0 0; \
         echo landed 0 1; echo registered; exec cat > /dev/null";
-    fetch(
-        &Fetcher {
-            importer: ImporterCommand(["sh", "-c", importer].map(OsString::from).to_vec()),
-            ..cancelled
-        },
-        &manifest,
-        1,
-    )
-    .await
-    .unwrap();
+    fetch(&Fetcher { importer: shell(importer), ..cancelled }, &manifest, 1).await.unwrap();
 }
 
 #[tokio::test]

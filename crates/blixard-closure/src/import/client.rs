@@ -54,11 +54,8 @@ impl Import {
         let (stdin, stdout, child) = start(command)?;
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
         // The thread that reads the importer's responses ends when the importer exits.
-        drop(
-            std::thread::Builder::new()
-                .name("importer".to_owned())
-                .spawn(move || read(stdout, child, &sender))?,
-        );
+        let reader = std::thread::Builder::new().name("importer".to_owned());
+        drop(reader.spawn(move || read(stdout, child, &sender))?);
         let pipe = Pipe(Arc::new(Mutex::new(stdin)));
         let to = pipe.clone();
         let sent = tokio::task::spawn_blocking(move || send_manifest(&to, &closure, &manifest)).await;

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_model::{PathRecord, StorePath};
-
-const STORE: &str = "/nix/store/";
+use blixard_model::{PathRecord, STORE_DIR, StorePath};
 
 pub(crate) fn to_line(record: &PathRecord) -> String {
     let mut line = format!("{} {} {}", record.path.basename(), record.nar_hash, record.nar_size);
@@ -26,7 +24,7 @@ pub(crate) fn from_line(line: &str) -> Option<PathRecord> {
 }
 
 pub(crate) fn path(basename: &str) -> Option<StorePath> {
-    format!("{STORE}{basename}").parse().ok()
+    format!("{STORE_DIR}/{basename}").parse().ok()
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ use std::path::PathBuf;
 
 use blixard_model::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 use rustix::fs::Mode;
+use rustix::mount::MountPropagationFlags;
+use rustix::thread::UnshareFlags;
 
 use super::{Answer, ImporterOrder, frame, record};
 use locks::Locks;
@@ -100,7 +102,7 @@ fn import(
     let mut places = Places::new(&store, missing);
     places.take_leftovers().map_err(ImporterError::store("check the leftovers of an earlier import"))?;
     let space = place::space(&store).map_err(ImporterError::store("query the store's free space"))?;
-    answer(output, &Answer::Missing { store: space, paths: places.open().collect() })?;
+    answer(output, &Answer::Missing { store: space, paths: places.missing().collect() })?;
     let received = receive(input, output, &mut places, options, &mut locks);
     // The next import reuses complete trees, for example after a full disk. Partial trees only waste space.
     places.clean_up();
@@ -152,11 +154,11 @@ fn receive(
 }
 
 /// Registers all paths atomically, so that no valid path has missing references.
-fn register(places: &mut Places<'_>, options: &ImporterOptions) -> Result<(), ImporterError> {
-    if places.open().next().is_some() {
+fn register(places: &Places<'_>, options: &ImporterOptions) -> Result<(), ImporterError> {
+    if places.missing().next().is_some() {
         return Err(ImporterError::Protocol("registration requested while paths are missing".to_owned()));
     }
-    let records = places.take_landed();
+    let records = places.landed();
     // Nix's database is durable immediately. Without this sync, a power cut could leave valid but empty paths.
     if !records.is_empty() {
         places.sync().map_err(ImporterError::store("sync the paths to disk"))?;
@@ -208,9 +210,9 @@ fn answer(output: &mut impl Write, answer: &Answer) -> Result<(), ImporterError>
 
 /// Moves the process into new network and mount namespaces. The process must be single-threaded.
 pub fn isolate() -> std::io::Result<()> {
-    use rustix::thread::UnshareFlags;
     rustix::process::umask(Mode::empty());
     #[expect(deprecated, reason = "only unsafe with FILES, which is not passed")]
     rustix::thread::unshare(UnshareFlags::NEWNS | UnshareFlags::NEWNET)?;
-    place::keep_mounts_private()
+    // Stop this process's mounts from propagating to other mount namespaces.
+    Ok(rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?)
 }

@@ -8,19 +8,12 @@ use blixard_model::Sha256Hash;
 const MAGIC: &[u8] = b"nix-archive-1";
 const ZEROS: [u8; 8] = [0; 8];
 
-/// Hashes the tokens of one NAR and counts their bytes.
-#[derive(Clone)]
+/// Hashes the tokens of one NAR and counts their bytes. The root's name is empty.
 pub(crate) struct NarHasher {
     hash: Hasher,
     size: u64,
     /// For each open file or directory of the NAR, whether it has a name.
     named: Vec<bool>,
-}
-
-impl std::fmt::Debug for NarHasher {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("NarHasher").field("size", &self.size).finish_non_exhaustive()
-    }
 }
 
 impl NarHasher {
@@ -30,12 +23,12 @@ impl NarHasher {
         hasher
     }
 
-    pub(crate) fn start_directory(&mut self, name: Option<&[u8]>) {
+    pub(crate) fn start_directory(&mut self, name: &[u8]) {
         self.open(name);
         self.token(b"directory");
     }
 
-    pub(crate) fn start_file(&mut self, name: Option<&[u8]>, executable: bool, size: u64) {
+    pub(crate) fn start_file(&mut self, name: &[u8], executable: bool, size: u64) {
         self.open(name);
         self.token(b"regular");
         if executable {
@@ -52,7 +45,7 @@ impl NarHasher {
         self.end();
     }
 
-    pub(crate) fn symlink(&mut self, name: Option<&[u8]>, target: &[u8]) {
+    pub(crate) fn symlink(&mut self, name: &[u8], target: &[u8]) {
         self.open(name);
         self.token(b"symlink");
         self.token(b"target");
@@ -77,13 +70,13 @@ impl NarHasher {
         self.hash.finish()
     }
 
-    fn open(&mut self, name: Option<&[u8]>) {
-        if let Some(name) = name {
+    fn open(&mut self, name: &[u8]) {
+        if !name.is_empty() {
             for token in [&b"entry"[..], b"(", b"name", name, b"node"] {
                 self.token(token);
             }
         }
-        self.named.push(name.is_some());
+        self.named.push(!name.is_empty());
         self.token(b"(");
         self.token(b"type");
     }

@@ -13,23 +13,15 @@ const DATA_MAX: usize = 128 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// The start of a directory in a NAR.
-    Directory {
-        name: &'a [u8],
-    },
+    Directory { name: &'a [u8] },
     /// The end of the innermost open directory in a NAR.
     Up,
     /// The start of a file in a NAR. The file's data follows.
-    File {
-        name: &'a [u8],
-        executable: bool,
-        size: u64,
-    },
+    File { name: &'a [u8], executable: bool, size: u64 },
     /// The next bytes of the current file in a NAR.
     Data(&'a [u8]),
-    Symlink {
-        name: &'a [u8],
-        target: &'a [u8],
-    },
+    /// A symbolic link in a NAR.
+    Symlink { name: &'a [u8], target: &'a [u8] },
 }
 
 /// A NAR stream could not be parsed.

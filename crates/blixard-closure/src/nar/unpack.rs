@@ -32,7 +32,6 @@ pub(crate) enum UnpackError {
 }
 
 /// Unpacks one NAR into a file tree in the Nix store.
-#[derive(Debug)]
 pub(crate) struct Unpacker<'a> {
     store: &'a OwnedFd,
     root: Vec<u8>,
@@ -44,14 +43,12 @@ pub(crate) struct Unpacker<'a> {
     complete: bool,
 }
 
-#[derive(Debug)]
 struct Dir {
     fd: OwnedFd,
     /// The name of the directory's previous entry. The next name must sort after it.
     last: Vec<u8>,
 }
 
-#[derive(Debug)]
 struct OpenFile {
     file: File,
     size: u64,
@@ -101,7 +98,7 @@ impl<'a> Unpacker<'a> {
             .and_then(|base| io::copy(&mut base.take(length), &mut open.file));
         // The base may have been collected or damaged. A refusal makes the daemon fetch the whole path instead.
         if copied.ok() != Some(length) {
-            return Err(bad(&format!("cannot copy {length} bytes from {:?}", shown(basename))));
+            return Err(bad(&format!("cannot copy {length} bytes from {:?}", lossy(basename))));
         }
         // The copy is hashed instead of the base, which could change meanwhile.
         let mut buffer = Vec::new();
@@ -131,7 +128,7 @@ impl<'a> Unpacker<'a> {
         rustix::fs::mkdirat(parent, file_name, Mode::RWXU).map_err(write)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, file_name, flags, Mode::empty()).map_err(write)?;
-        self.hasher.start_directory(some(name));
+        self.hasher.start_directory(name);
         self.dirs.push(Dir { fd, last: Vec::new() });
         Ok(())
     }
@@ -159,7 +156,7 @@ impl<'a> Unpacker<'a> {
         let mode = Mode::from_raw_mode(if executable { 0o555 } else { 0o444 });
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, file_name, flags, mode).map_err(write)?;
-        self.hasher.start_file(some(name), executable, size);
+        self.hasher.start_file(name, executable, size);
         self.file = Some(OpenFile { file: File::from(fd), size, left: size });
         self.end_file_if_full()
     }
@@ -186,13 +183,13 @@ impl<'a> Unpacker<'a> {
     fn symlink(&mut self, name: &[u8], target: &[u8]) -> Result<(), UnpackError> {
         self.admit(name)?;
         if target.is_empty() || target.len() > TARGET_MAX || target.contains(&0) {
-            return Err(bad(&format!("invalid symlink target {:?}", shown(target))));
+            return Err(bad(&format!("invalid symlink target {:?}", lossy(target))));
         }
         let (parent, file_name) = self.place(name);
         rustix::fs::symlinkat(target, parent, file_name).map_err(write)?;
         rustix::fs::utimensat(parent, file_name, &stored_times(), AtFlags::SYMLINK_NOFOLLOW)
             .map_err(write)?;
-        self.hasher.symlink(some(name), target);
+        self.hasher.symlink(name, target);
         self.complete = self.dirs.is_empty();
         Ok(())
     }
@@ -207,11 +204,11 @@ impl<'a> Unpacker<'a> {
             return if name.is_empty() { Ok(()) } else { Err(bad("the NAR's root has a name")) };
         };
         if !is_name(name) {
-            return Err(bad(&format!("invalid file name {:?}", shown(name))));
+            return Err(bad(&format!("invalid file name {:?}", lossy(name))));
         }
         if *name <= *dir.last {
-            let before = shown(&dir.last);
-            return Err(bad(&format!("{:?} comes after {before:?}: names must be sorted", shown(name))));
+            let before = lossy(&dir.last);
+            return Err(bad(&format!("{:?} comes after {before:?}: names must be sorted", lossy(name))));
         }
         dir.last.clear();
         dir.last.extend_from_slice(name);
@@ -250,11 +247,7 @@ fn is_name(name: &[u8]) -> bool {
     (1..=NAME_MAX).contains(&name.len()) && !special && !name.contains(&b'/') && !name.contains(&0)
 }
 
-fn some(name: &[u8]) -> Option<&[u8]> {
-    if name.is_empty() { None } else { Some(name) }
-}
-
-fn shown(bytes: &[u8]) -> String {
+fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes.get(..bytes.len().min(NAME_MAX)).unwrap_or_default()).into_owned()
 }
 

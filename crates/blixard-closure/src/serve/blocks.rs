@@ -12,8 +12,8 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::ClosureServer;
 use super::relay::{Membership, open_with_blocks};
+use super::{ClosureServer, record_at};
 use crate::block_file::BlockFile;
 
 const ZSTD_LEVEL: i32 = 1;
@@ -34,23 +34,23 @@ impl BlockService for ClosureServer {
             return Err(Status::invalid_argument("the first message must specify the closure"));
         };
         let closure = closure_from(Some(closure))?;
-        let manifest = match self.downloads.manifest(&closure).filter(|_| partial) {
-            Some(manifest) => manifest,
-            None => self.manifest_of(&closure).await?,
+        let manifest = match self.downloads.manifest(&closure) {
+            Some(manifest) if partial => manifest,
+            _ => self.manifest_of(&closure).await?,
         };
         let mut membership = Membership::new(&self.chains);
         let slot = self.turn(caller).await?;
         let throttle = self.throttle.clone();
         let responses = requests.and_then(move |BlockRequest { path, request, offer_relay, .. }| {
             let _held_until_the_stream_ends = &slot;
-            let relay = caller
-                .filter(|_| offer_relay)
-                .and_then(|caller| membership.join((closure.closure_digest, path), caller));
-            let file = manifest.records().get(path as usize).map(|record| record.path.clone());
+            let relay = match caller {
+                Some(caller) if offer_relay => membership.join((closure.closure_digest, path), caller),
+                _ => None,
+            };
+            let file = record_at(&manifest, path).map(|record| record.path.clone());
             let throttle = throttle.clone();
             async move {
-                let file =
-                    file.ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
+                let file = file?;
                 let response = read(file.as_path().to_owned(), request, partial)
                     .await
                     .map_err(|error| Status::unavailable(format!("{file}: {error}")))?;

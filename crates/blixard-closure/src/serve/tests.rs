@@ -3,32 +3,14 @@
 use blixard_api::v1::closure_service_client::ClosureServiceClient;
 use blixard_convert::fetch_closure;
 use blixard_core::store::gc_roots::generation_root;
-use blixard_core::time::{BootMillis, RawMillis, UnixMillis};
 use blixard_fakes::nix::FakeNix;
-use blixard_model::{GenerationNumber, PathRecord, Sha256Hash, StorePath};
-use futures_util::stream;
-use hyper_util::rt::TokioIo;
+use blixard_model::{GenerationNumber, Sha256Hash, StorePath};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Server};
 
 use super::*;
-
-struct NoClock;
-
-impl Clock for NoClock {
-    fn wall(&self) -> UnixMillis {
-        UnixMillis(0)
-    }
-
-    fn boot(&self) -> BootMillis {
-        BootMillis(0)
-    }
-
-    fn raw(&self) -> RawMillis {
-        RawMillis(0)
-    }
-}
+use crate::testing::{Monotonic, in_memory};
 
 /// A server and a closure that it may serve.
 struct Fixture {
@@ -48,7 +30,7 @@ async fn fixture(limits: ServeLimits) -> Fixture {
         .unwrap();
     let closure = Manifest::new(path, vec![record]).unwrap().closure_ref().unwrap();
     let caller: Caller = |extensions| extensions.get::<NodeId>().copied();
-    let server = ClosureServer::new(Arc::new(nix), Arc::new(NoClock), limits, caller);
+    let server = ClosureServer::new(Arc::new(nix), Arc::new(Monotonic), limits, caller);
     let named = InterceptedService::new(server.service(), |mut request: Request<()>| {
         let node = request.metadata().get("node").and_then(|node| node.to_str().ok()?.parse().ok());
         if let Some(node) = node {
@@ -56,17 +38,9 @@ async fn fixture(limits: ServeLimits) -> Fixture {
         }
         Ok(request)
     });
-    let (ours, theirs) = tokio::io::duplex(64 << 10);
-    let incoming = stream::once(std::future::ready(Ok::<_, std::io::Error>(theirs)));
+    let (channel, incoming) = in_memory(&Endpoint::from_static("http://peer"));
     let mut serving = JoinSet::new();
-    let incoming = futures_util::StreamExt::chain(incoming, stream::pending());
     serving.spawn(Server::builder().add_service(named).serve_with_incoming(incoming));
-    let mut ours = Some(ours);
-    let connect = tower::service_fn(move |_| {
-        let ours = ours.take().map(TokioIo::new).ok_or(std::io::ErrorKind::NotConnected);
-        std::future::ready(ours.map_err(std::io::Error::from))
-    });
-    let channel = Endpoint::from_static("http://peer").connect_with_connector_lazy(connect);
     Fixture { client: ClosureServiceClient::new(channel), closure, _serving: serving }
 }
 
@@ -130,7 +104,7 @@ async fn cached_manifest_is_not_served_under_another_root() {
             .unwrap();
         closures.push(nix.closure(path).await.unwrap().closure_ref().unwrap());
     }
-    let server = ClosureServer::new(Arc::new(nix), Arc::new(NoClock), ServeLimits::default(), |_| None);
+    let server = ClosureServer::new(Arc::new(nix), Arc::new(Monotonic), ServeLimits::default(), |_| None);
     server.manifest_of(&closures[1]).await.unwrap();
     let mixed = ClosureRef { root: closures[0].root.clone(), ..closures[1].clone() };
     assert_eq!(server.manifest_of(&mixed).await.unwrap_err().code(), tonic::Code::NotFound);

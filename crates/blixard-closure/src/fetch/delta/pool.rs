@@ -17,10 +17,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Status;
 
 use super::DeltaError;
-use crate::fetch::{PeerAccess, connect};
+use crate::fetch::{PeerAccess, broken, connect};
 use crate::limits::{ANSWER_MAX, STALLED_AFTER, Throttle};
 use crate::nar::CHUNK;
 use crate::serve::blocks::payload_bytes;
@@ -178,7 +177,6 @@ impl Peer {
     /// Works on the queue until the stream fails.
     async fn stream(&mut self) -> Result<!, PeerFault> {
         let Shared { link, received_bytes, .. } = &*self.shared;
-        let broken = |status: Status| PeerFault::Broken(status.message().to_owned());
         let silent = |_| PeerFault::Broken("the peer does not respond".to_owned());
         let (requests, outgoing) = mpsc::unbounded_channel();
         let _ = requests.send(BlockRequest {

@@ -94,7 +94,7 @@ pub(super) fn assemble(
     while left > 0 {
         let Part { sources, fetched } = parts.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut fetched = fetched.as_ref();
-        for run in sources.chunk_by(|one, next| one.map(|number| number + 1) == *next) {
+        for run in sources.chunk_by(|source, next| source.map(|number| number + 1) == *next) {
             let length = left.min((run.len() * BLOCK_BYTES) as u64);
             if let Some(extent) = base.and_then(|base| extent(base, run, length)) {
                 sink(ImporterOrder::Copy(extent))?;

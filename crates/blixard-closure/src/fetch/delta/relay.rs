@@ -33,7 +33,8 @@ impl<'a> Sources<'a> {
         let monitor = || self.monitor.lock();
         let sent = self.begun.elapsed();
         let route = monitor().route(sent);
-        if let Some(relay) = self.relay.as_ref().filter(|_| route == Route::Relay)
+        if route == Route::Relay
+            && let Some(relay) = &self.relay
             && let Ok(response) = relay.call(path, request.clone()).await
         {
             monitor().relayed(response.data.len() as u64);
@@ -43,7 +44,9 @@ impl<'a> Sources<'a> {
         if route == Route::Probe {
             let mut monitor = monitor();
             monitor.probed(data.len() as u64, sent, self.begun.elapsed());
-            if let Some(relay) = self.relay.as_ref().filter(|_| monitor.route(sent) == Route::Source) {
+            if let Some(relay) = &self.relay
+                && monitor.route(sent) == Route::Source
+            {
                 relay.abandon();
             }
         }

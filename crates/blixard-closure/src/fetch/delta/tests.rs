@@ -15,10 +15,11 @@ use tonic::{Response, Status, Streaming};
 
 use super::*;
 use crate::PeerAccess;
-use crate::fetch::tests::{Monotonic, closure};
+use crate::fetch::tests::closure;
 use crate::limits::Throttle;
 use crate::nar::unpack::Unpacker;
 use crate::serve::blocks::respond;
+use crate::testing::Monotonic;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Behaviour {
@@ -99,11 +100,8 @@ async fn transfer_with_relay(
     let (mut servers, mut channels) = (JoinSet::new(), Vec::new());
     for &behaviour in peers.iter().chain(&relay) {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        channels.push(
-            Channel::from_shared(format!("http://{}", incoming.local_addr().unwrap()))
-                .unwrap()
-                .connect_lazy(),
-        );
+        let url = format!("http://{}", incoming.local_addr().unwrap());
+        channels.push(Channel::from_shared(url).unwrap().connect_lazy());
         let service = BlockServiceServer::new(Peer(write("new", new), behaviour));
         servers.spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
     }
@@ -144,11 +142,8 @@ async fn only_hashes_and_new_blocks_are_sent() {
 async fn partial_last_blocks_are_rebuilt_exactly() {
     let data = blocks([1, 2, 0]);
     for (old, new, sent) in [(5000, 5000, 0), (5000, 8192, 1), (8192, 4097, 1), (8193, 12288, 0), (0, 1, 1)] {
-        assert_eq!(
-            transfer(Some(&data[..old]), &data[..new], &[Honest]).await.unwrap() / 4096,
-            sent,
-            "{old} {new}"
-        );
+        let bytes = transfer(Some(&data[..old]), &data[..new], &[Honest]).await.unwrap();
+        assert_eq!(bytes / 4096, sent, "{old} {new}");
     }
 }
 
@@ -181,9 +176,7 @@ async fn long_run_may_end_in_the_padding_of_the_base() {
 #[tokio::test]
 async fn source_sends_only_what_the_relay_does_not() {
     for (relay, from_source) in [(Honest, 0), (Disconnects, 64), (Truncates, 128), (Busy, 128)] {
-        assert_eq!(
-            transfer_with_relay(None, &blocks(0..128), &[Honest], Some(relay)).await.unwrap() / 4096,
-            from_source
-        );
+        let bytes = transfer_with_relay(None, &blocks(0..128), &[Honest], Some(relay)).await.unwrap();
+        assert_eq!(bytes / 4096, from_source);
     }
 }

@@ -12,7 +12,6 @@ use blixard_api::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetc
 use blixard_convert::manifest_parts;
 use blixard_model::{Manifest, NodeId};
 use futures_util::{Stream, StreamExt as _, stream};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,28 +19,21 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::super::PeerAccess;
-use crate::nar::CHUNK;
-
-/// Buffer size of an in-memory connection.
-const CONNECTION: usize = 64 << 10;
+use crate::nar::{CHUNK, put_string};
+use crate::testing::in_memory;
 
 /// Peers that have sent nothing for this long count as blocked.
 const REST: Duration = Duration::from_millis(300);
 
 /// The NAR header and trailer around a file of this size.
 fn around(bytes: u64) -> (Vec<u8>, Vec<u8>) {
-    let text = |out: &mut Vec<u8>, word: &str| {
-        out.extend((word.len() as u64).to_le_bytes());
-        out.extend(word.as_bytes());
-        out.resize(out.len().next_multiple_of(8), 0);
-    };
     let (mut head, mut tail) = (Vec::new(), Vec::new());
     for word in ["nix-archive-1", "(", "type", "regular", "contents"] {
-        text(&mut head, word);
+        put_string(&mut head, word.as_bytes());
     }
     head.extend(bytes.to_le_bytes());
     tail.resize(usize::try_from(bytes.next_multiple_of(8) - bytes).unwrap(), 0);
-    text(&mut tail, ")");
+    put_string(&mut tail, b")");
     (head, tail)
 }
 
@@ -116,12 +108,8 @@ impl Peers {
         Arc::new(Self { by_node, window, changes, serving: Mutex::default() })
     }
 
-    fn count(&self, of: impl Fn(&Counts) -> &AtomicU64) -> u64 {
-        self.by_node.values().map(|peer| of(&peer.counts).load(Ordering::SeqCst)).sum()
-    }
-
     pub(super) fn sent(&self) -> u64 {
-        self.count(|counts| &counts.sent)
+        self.by_node.values().map(|peer| peer.counts.sent.load(Ordering::SeqCst)).sum()
     }
 
     /// Waits until all peers are blocked.
@@ -144,21 +132,13 @@ impl PeerAccess for Peers {
     async fn channel(&self, node: NodeId) -> Result<Channel, String> {
         let peer = self.by_node[&node].clone();
         peer.counts.connections.fetch_add(1, Ordering::SeqCst);
-        let (ours, theirs) = tokio::io::duplex(CONNECTION);
-        let incoming = stream::once(std::future::ready(Ok::<_, std::io::Error>(theirs)));
-        // Keep the server running after its only connection is accepted.
-        let incoming = incoming.chain(stream::pending());
-        let server = Server::builder().add_service(ClosureServiceServer::new(peer));
-        self.serving.lock().spawn(server.serve_with_incoming(incoming));
-        let mut ours = Some(ours);
-        let connect = tower::service_fn(move |_| {
-            let ours = ours.take().map(TokioIo::new).ok_or(std::io::ErrorKind::NotConnected);
-            std::future::ready(ours.map_err(std::io::Error::from))
-        });
         let endpoint = Endpoint::from_static("http://peer")
             .initial_stream_window_size(self.window)
             .initial_connection_window_size(self.window);
-        Ok(endpoint.connect_with_connector_lazy(connect))
+        let (channel, incoming) = in_memory(&endpoint);
+        let server = Server::builder().add_service(ClosureServiceServer::new(peer));
+        self.serving.lock().spawn(server.serve_with_incoming(incoming));
+        Ok(channel)
     }
 }
 
@@ -213,7 +193,7 @@ fn nothing(path: u32) -> impl Stream<Item = NarPart> {
 /// The NAR of a file of zeros, a chunk at a time.
 fn nar(path: u32, nar_size: u64) -> impl Iterator<Item = NarPart> {
     // Padding makes the size of the NAR framing vary.
-    let bytes = (0..=16).map(|less| nar_size - nar_size_of_frame() - less);
+    let bytes = (0..=16).map(|less| nar_size - self::nar_size(0) - less);
     let bytes = bytes.into_iter().find(|bytes| self::nar_size(*bytes) == nar_size).unwrap();
     let (head, tail) = around(bytes);
     let part = move |data: Vec<u8>, last| NarPart { path, data: data.into(), last };
@@ -222,8 +202,4 @@ fn nar(path: u32, nar_size: u64) -> impl Iterator<Item = NarPart> {
         part(vec![0; usize::try_from(left).unwrap().min(CHUNK)], false)
     });
     [part(head, false)].into_iter().chain(chunks).chain([part(tail, true)])
-}
-
-fn nar_size_of_frame() -> u64 {
-    self::nar_size(0)
 }

@@ -52,8 +52,8 @@ impl Locks {
 
 fn busy(path: &Path) -> io::Error {
     let (path, wait_limit) = (path.display(), TIMEOUT.as_secs());
-    let words = format!("{path} is locked, possibly by a build; timed out after {wait_limit}s");
-    io::Error::new(io::ErrorKind::TimedOut, words)
+    let reason = format!("{path} is locked, possibly by a build; timed out after {wait_limit}s");
+    io::Error::new(io::ErrorKind::TimedOut, reason)
 }
 
 /// Locks one lock file. Returns `None` if another process holds the lock and `wait` returns `false`.

@@ -8,15 +8,13 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use blixard_core::store::disk_reserve::Space;
-use blixard_model::PathRecord;
+use blixard_model::{PathRecord, STORE_DIR};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
-use rustix::mount::{MountFlags, MountPropagationFlags};
+use rustix::mount::MountFlags;
 
 use super::leftover;
 use crate::import::unfinished_suffix;
 use crate::nar::unpack::{UnpackError, Unpacker};
-
-pub(super) const STORE: &str = "/nix/store";
 
 /// The state of a store path's import after one frame from the daemon.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +37,6 @@ pub(super) enum PlaceError {
 }
 
 /// The state of the paths that are being imported.
-#[derive(Debug)]
 pub(super) struct Places<'a> {
     store: &'a OwnedFd,
     missing: BTreeMap<u32, &'a PathRecord>,
@@ -47,7 +44,6 @@ pub(super) struct Places<'a> {
     streams: BTreeMap<u8, StreamState<'a>>,
 }
 
-#[derive(Debug)]
 enum StreamState<'a> {
     /// A store path is being unpacked.
     Making { path: u32, record: &'a PathRecord, unpacker: Box<Unpacker<'a>> },
@@ -61,7 +57,7 @@ impl<'a> Places<'a> {
     }
 
     /// Returns the manifest indices of the paths that are still missing.
-    pub(super) fn open(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn missing(&self) -> impl Iterator<Item = u32> {
         self.missing.keys().copied()
     }
 
@@ -88,7 +84,7 @@ impl<'a> Places<'a> {
         if self.streams.contains_key(&stream_id) {
             return Err(PlaceError::Order("a path began before the previous one ended"));
         }
-        let made = match self.missing.get(&path) {
+        let state = match self.missing.get(&path) {
             Some(&record) => {
                 remove(&unfinished(stream_id, record)).map_err(PlaceError::Write)?;
                 let unpacker =
@@ -99,7 +95,7 @@ impl<'a> Places<'a> {
             None if self.landed.contains_key(&path) => StreamState::Skipping { path, landed: true },
             None => return Err(PlaceError::Order("received a path that is not missing")),
         };
-        self.streams.insert(stream_id, made);
+        self.streams.insert(stream_id, state);
         Ok(Landing::InProgress)
     }
 
@@ -140,7 +136,7 @@ impl<'a> Places<'a> {
     ) -> Result<Landing, PlaceError> {
         let unfinished = unfinished(stream_id, record);
         let reason = match unpacker.finish() {
-            Ok(made) if made == (record.nar_hash, record.nar_size) => None,
+            Ok(unpacked) if unpacked == (record.nar_hash, record.nar_size) => None,
             Ok((hash, size)) => Some(format!(
                 "{} has {size} bytes and hash {hash}; expected {} bytes and hash {}",
                 record.path, record.nar_size, record.nar_hash
@@ -178,7 +174,7 @@ impl<'a> Places<'a> {
     }
 
     /// Returns the records of the paths that are in place but not yet registered.
-    pub(super) fn take_landed(&mut self) -> Vec<&'a PathRecord> {
+    pub(super) fn landed(&self) -> Vec<&'a PathRecord> {
         self.landed.values().copied().collect()
     }
 
@@ -199,36 +195,28 @@ fn unfinished_name(stream_id: u8, record: &PathRecord) -> String {
 }
 
 fn unfinished(stream_id: u8, record: &PathRecord) -> PathBuf {
-    Path::new(STORE).join(unfinished_name(stream_id, record))
+    Path::new(STORE_DIR).join(unfinished_name(stream_id, record))
 }
 
 /// Removes `path` if it exists, without following symlinks.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
+fn remove(path: &Path) -> io::Result<()> {
+    let removed = fs::symlink_metadata(path).and_then(|metadata| {
+        if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    });
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
 }
 
-/// Stops this process's mounts from propagating to other mount namespaces.
-pub(super) fn keep_mounts_private() -> io::Result<()> {
-    let flags = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    Ok(rustix::mount::mount_change("/", flags)?)
-}
-
 /// Opens the store directory and, if needed, remounts it writable for this process. NixOS mounts it read-only.
 pub(super) fn open_store() -> io::Result<OwnedFd> {
-    if rustix::fs::statvfs(STORE)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
-        rustix::mount::mount_bind(STORE, STORE)?;
-        rustix::mount::mount_remount(STORE, MountFlags::BIND, "")?;
+    if rustix::fs::statvfs(STORE_DIR)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        rustix::mount::mount_bind(STORE_DIR, STORE_DIR)?;
+        rustix::mount::mount_remount(STORE_DIR, MountFlags::BIND, "")?;
     }
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(STORE, flags, Mode::empty())?)
+    Ok(rustix::fs::open(STORE_DIR, flags, Mode::empty())?)
 }
 
 pub(super) fn space(store: &OwnedFd) -> io::Result<Space> {

@@ -10,6 +10,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use blixard_model::StorePath;
 
 use super::registry::nix;
+use crate::nar::put_string;
 
 const HELLO: u64 = 0x6e69_7863;
 const HELLO_BACK: u64 = 0x6478_696f;
@@ -86,15 +87,12 @@ impl<R: Read, W: Write> Connection<R, W> {
 
     fn add_temp_roots(&mut self, paths: &[&StorePath]) -> io::Result<()> {
         for batch in paths.chunks(BATCH) {
-            let mut question = Vec::new();
+            let mut requests = Vec::new();
             for path in batch {
-                let text = path.as_str().as_bytes();
-                question.extend(ADD_TEMP_ROOT.to_le_bytes());
-                question.extend((text.len() as u64).to_le_bytes());
-                question.extend(text);
-                question.resize(question.len().next_multiple_of(8), 0);
+                requests.extend(ADD_TEMP_ROOT.to_le_bytes());
+                put_string(&mut requests, path.as_str().as_bytes());
             }
-            self.write(&question)?;
+            self.write(&requests)?;
             for _ in batch {
                 self.messages()?;
                 if self.number()? != 1 {
@@ -161,10 +159,10 @@ mod tests {
         numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
     }
 
-    /// A release name as the daemon sends it: its length, then its bytes, padded to a multiple of eight.
+    /// A release name as the daemon sends it.
     fn release(name: &str) -> Vec<u8> {
-        let mut bytes = [numbers(&[name.len() as u64]), name.as_bytes().to_vec()].concat();
-        bytes.resize(bytes.len().next_multiple_of(8), 0);
+        let mut bytes = Vec::new();
+        put_string(&mut bytes, name.as_bytes());
         bytes
     }
 
