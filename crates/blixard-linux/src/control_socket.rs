@@ -80,3 +80,18 @@ fn read(path: &Path) -> Option<Vec<u8>> {
     File::open(path).ok()?.take(READ_MAX).read_to_end(&mut bytes).ok()?;
     Some(bytes)
 }
+
+/// Creates the files below `root` that show a process in the VM's unit. `arguments` are separated by spaces.
+#[cfg(test)]
+pub(crate) fn fake_process(root: &Path, guest: &RunningGuest, pid: u32, user: u32, arguments: &str) {
+    let group = RunUnitName::of(&guest.vm).control_groups().remove(0);
+    for (path, text) in [
+        (format!("sys/fs/cgroup{group}/cgroup.procs"), format!("{pid}\n")),
+        (format!("proc/{pid}/cmdline"), arguments.replace(' ', "\0") + "\0"),
+        (format!("proc/{pid}/status"), format!("Name:\tvmm\nUid:\t{user}\t{user}\n")),
+    ] {
+        let path = root.join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+}

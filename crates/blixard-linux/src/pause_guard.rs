@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use blixard_core::ports::hypervisor::HypervisorError;
-use blixard_core::ports::sandbox::{Access, Input, Limits, Network, SandboxedProgram};
+use blixard_core::ports::sandbox::{
+    Access, Input, Limits, Network, SandboxError, SandboxOutput, SandboxedProgram,
+};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
 /// Shorter than the time after which a guard resumes the guest.
@@ -53,4 +55,16 @@ impl PauseTasks {
         }
         result.await.unwrap_or_else(|lost| Err(HypervisorError::Failed { reason: lost.to_string() }))
     }
+}
+
+/// Waits until a guard has printed something, which its caller signals through `started`.
+pub(crate) async fn await_start(
+    guard: impl Future<Output = Result<SandboxOutput, SandboxError>>,
+    started: &Notify,
+) -> std::io::Result<()> {
+    let reason = tokio::select! {
+        ended = guard => ended.map_or_else(|error| error.to_string(), |_| "it has exited".to_owned()),
+        () = started.notified() => return Ok(()),
+    };
+    Err(std::io::Error::other(format!("cannot start the program that guards the pause: {reason}")))
 }

@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use blixard_core::ports::BoxFuture;
 use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_model::VmId;
 use blixard_model::definition::Account;
@@ -65,15 +64,13 @@ impl VfioDevices {
     }
 
     /// Runs `work` on a blocking thread, because unbinding a driver can take seconds.
-    fn run_blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Tree) -> Result<T, DeviceError> + Send + 'static,
-    ) -> BoxFuture<'_, Result<T, DeviceError>> {
+    ) -> Result<T, DeviceError> {
         let tree = Arc::clone(&self.0);
-        Box::pin(async move {
-            let done = tokio::task::spawn_blocking(move || work(&tree)).await;
-            done.unwrap_or_else(|panic| Err(refused("update", Path::new("/sys"))(io::Error::other(panic))))
-        })
+        let done = tokio::task::spawn_blocking(move || work(&tree)).await;
+        done.unwrap_or_else(|panic| Err(refused("update", Path::new("/sys"))(io::Error::other(panic))))
     }
 }
 
@@ -162,9 +159,11 @@ impl Tree {
         for member in fs::read_dir(&members).map_err(refused("list", &members))? {
             let member = member.map_err(refused("list", &members))?;
             let other = member.file_name().to_string_lossy().into_owned();
-            let uses = |driver: &String| !driver.contains(VFIO_NAME) && !HARMLESS.contains(&driver.as_str());
-            let driver = link_target(&member.path().join("driver")).filter(uses);
-            if let Some(driver) = driver.filter(|_| !devices.contains(&other)) {
+            if let Some(driver) = link_target(&member.path().join("driver"))
+                && !driver.contains(VFIO_NAME)
+                && !HARMLESS.contains(&driver.as_str())
+                && !devices.contains(&other)
+            {
                 return Err(DeviceError::InUse { device, other, driver });
             }
         }

@@ -102,11 +102,6 @@ impl Drop for QmpSession {
     }
 }
 
-#[derive(Deserialize)]
-struct Status {
-    status: String,
-}
-
 impl QmpSession {
     fn stream(&self) -> &UnixStream {
         self.reader.get_ref().get_ref()

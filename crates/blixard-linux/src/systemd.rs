@@ -26,7 +26,6 @@ mod start;
 mod stop;
 mod table_unit;
 mod tap_unit;
-mod unit_path;
 mod virtiofs_unit;
 
 pub use accounts::UserRecords;

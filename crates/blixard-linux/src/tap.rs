@@ -58,7 +58,9 @@ impl Networks for IpNetworks {
         }
         let links = self.list_links(&mut owners).await?;
         check(&links, &vm, &taps)?;
-        if let Some(owners) = owners.as_mut().filter(|_| !taps.is_empty()) {
+        if !taps.is_empty()
+            && let Some(owners) = owners.as_mut()
+        {
             owners.insert(vm.clone());
         }
         for link in links.iter().filter(|link| link.vm() == Some(&vm) || link.name == UNMARKED) {

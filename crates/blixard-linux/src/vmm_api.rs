@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::control_socket;
-use crate::pause_guard::{PAUSE_MAX, PauseTasks, guard, too_long};
+use crate::pause_guard::{PAUSE_MAX, PauseTasks, await_start, guard, too_long};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// cloud-hypervisor describes the whole VM with its state.
@@ -180,13 +180,7 @@ impl Guest {
         let started = Notify::new();
         let mut output = |_: &[u8]| started.notify_one();
         let mut guard = sandbox.run(guard(GUARD_SCRIPT, &api.request(Call::Resume), input), &mut output);
-        tokio::select! {
-            ended = &mut guard => {
-                let reason = ended.map_or_else(|error| error.to_string(), |_| "it has exited".to_owned());
-                return Err(io::Error::other(format!("cannot start the program that guards the pause: {reason}")));
-            }
-            () = started.notified() => {}
-        }
+        await_start(&mut guard, &started).await?;
         let paused = async {
             self.call(Call::Pause).await?;
             self.run_paused(work).await

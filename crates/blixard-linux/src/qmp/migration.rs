@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::{Qmp, QmpSession, Status};
+use super::{Qmp, QmpSession};
 
 const SOCKET_NAME: &str = "blixard-memory";
 /// The daemons limit the rate, so QEMU's default of 128 MiB/s is lifted.
@@ -135,6 +135,10 @@ impl Migrations for Qmp {
 
 impl QmpSession {
     pub(super) async fn status(&mut self) -> io::Result<String> {
+        #[derive(Deserialize)]
+        struct Status {
+            status: String,
+        }
         Ok(self.execute::<Status>("query-status").await?.status)
     }
 

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use blixard_core::ports::hypervisor::{HypervisorError, RunningGuest};
-use blixard_core::ports::mirror::InPause;
-use blixard_core::ports::mirror::{MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors};
+use blixard_core::ports::mirror::{InPause, MirrorProgress, MirrorScope, MirrorSpeed, MirrorTarget, Mirrors};
 use blixard_core::ports::sandbox::{Input, Sandbox};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -21,7 +20,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 
 use super::{Qmp, QmpSession};
-use crate::pause_guard::{PAUSE_MAX, PauseTasks, guard, too_long};
+use crate::pause_guard::{PAUSE_MAX, PauseTasks, await_start, guard, too_long};
 
 /// The name of a job, its target node and its file descriptor, before the number of the disk.
 const PREFIX: &str = "blixard-copy-";
@@ -113,19 +112,14 @@ struct Disk {
     inserted: Option<Node>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
 struct Node {
-    #[serde(default)]
     #[serde(rename = "node-name")]
     name: String,
-    #[serde(default)]
     file: String,
-    #[serde(default)]
     drv: String,
-    #[serde(default)]
     dirty_bitmaps: Vec<Bitmap>,
-    #[serde(default)]
     image: ImageInfo,
 }
 
@@ -185,11 +179,8 @@ impl QmpSession {
             let name = format!("{PREFIX}{index}");
             self.request::<IgnoredAny>("getfd", json!({ "fdname": name }), Some(socket.as_fd())).await?;
             let server = json!({ "type": "fd", "str": name });
-            self.order(
-                "blockdev-add",
-                json!({ "driver": "nbd", "node-name": name, "server": server, "discard": "unmap" }),
-            )
-            .await?;
+            let node = json!({ "driver": "nbd", "node-name": name, "server": server, "discard": "unmap" });
+            self.order("blockdev-add", node).await?;
             let (sync, mode) = match scope {
                 MirrorScope::Everything => ("full", "background"),
                 MirrorScope::NewWrites => ("none", "write-blocking"),
@@ -234,11 +225,8 @@ impl QmpSession {
         // A guest may write faster than the copy in the background, so its writes wait for the copy near the end.
         let is_near_end = progress.done_bytes > 0 && progress.done_bytes >= progress.total_bytes / 20 * 19;
         for job in jobs.iter().filter(|job| is_near_end && job.actively_synced == Some(false)) {
-            self.order(
-                "block-job-change",
-                json!({ "id": job.device, "type": "mirror", "copy-mode": "write-blocking" }),
-            )
-            .await?;
+            let change = json!({ "id": job.device, "type": "mirror", "copy-mode": "write-blocking" });
+            self.order("block-job-change", change).await?;
         }
         // While the guest uses a disk, each call pauses or resumes a slow copy in turn.
         let rests = speed == MirrorSpeed::Half
@@ -266,10 +254,8 @@ impl QmpSession {
             idle_time_ns: Option<u64>,
         }
         let devices: Vec<Device> = self.execute("query-blockstats").await?;
-        Ok(devices
-            .iter()
-            .filter_map(|device| device.stats.idle_time_ns)
-            .any(|idle| Duration::from_nanos(idle) < BUSY_IDLE_MAX))
+        let mut idle_times = devices.iter().filter_map(|device| device.stats.idle_time_ns);
+        Ok(idle_times.any(|idle| Duration::from_nanos(idle) < BUSY_IDLE_MAX))
     }
 
     async fn seal(
@@ -303,17 +289,9 @@ impl QmpSession {
     ) -> io::Result<()> {
         let started = Notify::new();
         let mut output = |_: &[u8]| started.notify_one();
-        let mut guard = sandbox.run(
-            guard(GUARD_SCRIPT, "", Input(Arc::new(self.stream().as_fd().try_clone_to_owned()?))),
-            &mut output,
-        );
-        tokio::select! {
-            ended = &mut guard => {
-                let reason = ended.map_or_else(|error| error.to_string(), |_| "it has exited".to_owned());
-                return Err(io::Error::other(format!("cannot start the program that guards the pause: {reason}")));
-            }
-            () = started.notified() => {}
-        }
+        let input = Input(Arc::new(self.stream().as_fd().try_clone_to_owned()?));
+        let mut guard = sandbox.run(guard(GUARD_SCRIPT, "", input), &mut output);
+        await_start(&mut guard, &started).await?;
         may_be_paused.store(true, Ordering::Relaxed);
         let stopped = self.execute::<IgnoredAny>("stop").await;
         let completed = async { stopped.and(self.complete_while_paused(count, meanwhile).await) };

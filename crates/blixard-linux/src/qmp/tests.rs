@@ -1,6 +1,5 @@
 //! The test process is the VM's QEMU, and a temporary directory holds its `/proc` and cgroup.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +8,6 @@ use async_trait::async_trait;
 use blixard_core::ports::mirror::Mirrors as _;
 use blixard_core::ports::sandbox::{Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink};
 use blixard_fakes::hypervisor::contract;
-use blixard_model::unit::RunUnitName;
 use tokio::net::UnixListener;
 
 use super::*;
@@ -47,16 +45,8 @@ impl Machine {
     }
 
     fn set_process(&self, pid: u32, user: u32, socket: &str) {
-        let group = RunUnitName::of(&self.guest.vm).control_groups().remove(0);
-        for (path, text) in [
-            (format!("sys/fs/cgroup{group}/cgroup.procs"), format!("{pid}\n")),
-            (format!("proc/{pid}/cmdline"), format!("qemu\0-qmp\0unix:{socket},server,nowait\0")),
-            (format!("proc/{pid}/status"), format!("Name:\tqemu\nUid:\t{user}\t{user}\n")),
-        ] {
-            let path = self.dir.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
+        let arguments = format!("qemu -qmp unix:{socket},server,nowait");
+        control_socket::fake_process(self.dir.path(), &self.guest, pid, user, &arguments);
     }
 
     async fn error(&self) -> String {

@@ -38,14 +38,14 @@ pub struct UserRecords {
     /// Resolves a user name to its UID on this host.
     look_up: fn(&str) -> Result<Option<u32>, Error>,
     /// Prevents two VMs that start concurrently from choosing the same UID.
-    alone: Arc<Mutex<()>>,
+    allocation: Arc<Mutex<()>>,
 }
 
 impl UserRecords {
     /// Creates the manager of the VMs' Unix accounts, without any I/O.
     pub fn new(vms_dir: impl Into<PathBuf>) -> Self {
         let (vms_dir, records) = (vms_dir.into(), OwnNumber::RECORDS.into());
-        Self { vms_dir, records, look_up, alone: Arc::default() }
+        Self { vms_dir, records, look_up, allocation: Arc::default() }
     }
 
     /// Checks that this host resolves systemd user records. The test record, for the first UID of the VM accounts'
@@ -70,7 +70,7 @@ impl UserRecords {
     ) -> Result<T, AccountError> {
         let accounts = self.clone();
         let done = tokio::task::spawn_blocking(move || {
-            let _guard = accounts.alone.lock();
+            let _guard = accounts.allocation.lock();
             work(&accounts)
         });
         done.await.unwrap_or_else(|panic| Err(refused("update", &self.records)(Error::other(panic))))
@@ -216,7 +216,7 @@ fn owner(path: &Path) -> Result<Option<OwnNumber>, Error> {
 
 /// Lists a directory. Empty if it is missing or not a directory.
 fn entries(dir: &Path) -> Result<Vec<PathBuf>, AccountError> {
-    let listed = fs::read_dir(dir).and_then(|all| all.map(|one| Ok(one?.path())).collect());
+    let listed = fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
     match listed {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(Vec::new())

@@ -38,15 +38,15 @@ enum Form {
 pub(crate) async fn find(credentials: &[Credential]) -> Result<Vec<Found>, UnitError> {
     let (mut found, mut total) = (Vec::new(), 0);
     for credential in credentials {
-        let one = find_one(credential).await?;
-        total += one.size;
+        let located = find_one(credential).await?;
+        total += located.size;
         if total > SIZE_MAX {
             let problem = format!(
                 "brings the VM's credentials to {total} bytes, above systemd's limit of 1 MiB for all of them"
             );
-            return Err(UnitError::Credential { name: one.name, file: one.file, problem });
+            return Err(UnitError::Credential { name: located.name, file: located.file, problem });
         }
-        found.push(one);
+        found.push(located);
     }
     Ok(found)
 }
@@ -56,12 +56,12 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
         let unfit =
             |problem: String| UnitError::Credential { name: name.clone(), file: file.clone(), problem };
         match tokio::fs::metadata(&file).await {
-            Ok(about) if !about.is_file() => return Err(unfit("is not a regular file".to_owned())),
-            Ok(about) if form == Form::Plain && about.len() > SIZE_MAX => {
+            Ok(metadata) if !metadata.is_file() => return Err(unfit("is not a regular file".to_owned())),
+            Ok(metadata) if form == Form::Plain && metadata.len() > SIZE_MAX => {
                 return Err(unfit("is larger than systemd's limit of 1 MiB".to_owned()));
             }
-            Ok(about) => {
-                let size = if form == Form::Plain { about.len() } else { 0 };
+            Ok(metadata) => {
+                let size = if form == Form::Plain { metadata.len() } else { 0 };
                 return Ok(Found { name: name.clone(), file, form, size });
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
@@ -78,21 +78,22 @@ pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
         return Vec::new();
     }
     let of = |form: Form| {
-        let chosen = found.iter().filter(|one| one.form == form);
-        chosen.map(|one| (one.name.clone(), one.file.clone())).collect::<Vec<(String, String)>>()
+        let chosen = found.iter().filter(|located| located.form == form);
+        chosen.map(|located| (located.name.clone(), located.file.clone())).collect::<Vec<(String, String)>>()
     };
     let loads = [("LoadCredential", of(Form::Plain)), ("LoadCredentialEncrypted", of(Form::Sealed))];
     // Omit an empty list of credentials. systemd keeps plain and encrypted credentials in one list, and an empty array
     // for either kind would clear both.
     let loads = loads.into_iter().filter(|(_, files)| !files.is_empty());
     let loads = loads.map(|(name, files)| -> Setting { (name, files.into()) });
-    let shown = (format!("{STORE}/{unit}"), CREDENTIALS_DIR.to_owned(), false, MS_REC);
-    loads.chain([("BindReadOnlyPaths", vec![shown].into())]).collect()
+    let mount = (format!("{STORE}/{unit}"), CREDENTIALS_DIR.to_owned(), false, MS_REC);
+    loads.chain([("BindReadOnlyPaths", vec![mount].into())]).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::systemd::settings::tests::text;
 
     fn credential(dir: &std::path::Path) -> Credential {
         Credential { name: "key".to_owned(), file: dir.join("web/key").display().to_string() }
@@ -111,8 +112,8 @@ mod tests {
         let directory = error_text(&key).await;
         std::fs::remove_dir(dir.path().join("web/key")).unwrap();
         std::fs::File::create(&key.file).unwrap().set_len(SIZE_MAX + 1).unwrap();
-        let words = [absent, directory, error_text(&key).await].join("\n").replace(&at, "DIR");
-        insta::assert_snapshot!(words, @"
+        let messages = [absent, directory, error_text(&key).await].join("\n").replace(&at, "DIR");
+        insta::assert_snapshot!(messages, @"
         credential key is missing on this host: write it to DIR/web/key, or encrypt it to DIR/web/key.cred with `systemd-creds encrypt --name=key`
         cannot load credential key: DIR/web/key is not a regular file
         cannot load credential key: DIR/web/key is larger than systemd's limit of 1 MiB
@@ -139,9 +140,8 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("web")).unwrap();
         std::fs::write(&key.file, "plain").unwrap();
         let render = |found: &[Found]| {
-            let all = settings("blixard-vm-a-web-run.service", found);
-            let lines: Vec<String> = all.iter().map(|(name, value)| format!("{name} = {value}")).collect();
-            lines.join("\n").replace(&dir.path().display().to_string(), "DIR")
+            text(&settings("blixard-vm-a-web-run.service", found))
+                .replace(&dir.path().display().to_string(), "DIR")
         };
         let plain = render(&find(std::slice::from_ref(&key)).await.unwrap());
         std::fs::write(format!("{}.cred", key.file), "sealed").unwrap();

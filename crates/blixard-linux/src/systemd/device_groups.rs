@@ -23,8 +23,9 @@ pub(crate) async fn settings(unit: &TransientUnit) -> Option<Setting> {
         // A missing device is not an error here: it may be optional.
         let Ok(found) = tokio::fs::metadata(device).await else { continue };
         let is_device = found.file_type().is_char_device() || found.file_type().is_block_device();
-        let usable = is_device && found.mode() & GROUP_MAY_USE == GROUP_MAY_USE;
-        groups.extend(name_in(&known, found.gid()).filter(|_| usable));
+        if is_device && found.mode() & GROUP_MAY_USE == GROUP_MAY_USE {
+            groups.extend(name_in(&known, found.gid()));
+        }
     }
     groups.sort();
     groups.dedup();
@@ -33,8 +34,11 @@ pub(crate) async fn settings(unit: &TransientUnit) -> Option<Setting> {
 
 /// Returns the name of a non-root group. systemd rejects a GID that has no name.
 fn name_in(groups: &str, number: u32) -> Option<String> {
+    if number == 0 {
+        return None;
+    }
     let line = groups.lines().find(|line| line.split(':').nth(2) == Some(&number.to_string()))?;
-    line.split(':').next().filter(|_| number != 0).map(str::to_owned)
+    line.split(':').next().map(str::to_owned)
 }
 
 #[cfg(test)]

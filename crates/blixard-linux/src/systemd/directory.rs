@@ -23,8 +23,8 @@ pub(crate) async fn prepare(path: &str, account: Option<&Account>) -> Result<(),
     let done = tokio::task::spawn_blocking(move || {
         let directory = Path::new(&path);
         let owner = match &account {
-            Some(account) => ids(account)?,
-            None => own_ids().map_err(|cause| refused("/proc/self", cause))?,
+            Some(account) => crate::account::numbers(account)?,
+            None => daemon_ids().map_err(|cause| refused("/proc/self", cause))?,
         };
         hand_over(directory, owner).map_err(|cause| refused(&path, cause))?;
         match account.and_then(|_| closed_above(directory)) {
@@ -50,7 +50,7 @@ fn closed_above(path: &Path) -> Option<&Path> {
 }
 
 /// The daemon's UID and GID.
-fn own_ids() -> Result<(u32, u32), Error> {
+fn daemon_ids() -> Result<(u32, u32), Error> {
     let metadata = fs::metadata("/proc/self")?;
     Ok((metadata.uid(), metadata.gid()))
 }
@@ -88,14 +88,6 @@ fn chown_tree(path: &Path, owner: (u32, u32)) -> Result<(), Error> {
     lchown(path, Some(owner.0), Some(owner.1))
 }
 
-/// Returns an account's UID and GID.
-pub(crate) fn ids(account: &Account) -> Result<(u32, u32), UnitError> {
-    // An unreadable /etc/passwd or /etc/group is treated as empty.
-    let [users, groups] =
-        ["/etc/passwd", "/etc/group"].map(|file| fs::read_to_string(file).unwrap_or_default());
-    Ok(account.numbers(&users, &groups)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,13 +115,13 @@ mod tests {
     async fn missing_account_is_named() {
         let base = tempfile::tempdir().unwrap();
         let account = |user: &str, group: &str| Account { user: user.to_owned(), group: group.to_owned() };
-        for (account, words) in [
+        for (account, message) in [
             (account("no-such-user", "root"), "there is no user no-such-user on this host"),
             (account("root", "no-such-group"), "there is no group no-such-group on this host"),
         ] {
             let path = base.path().join("web");
             let error = prepare(path.to_str().unwrap(), Some(&account)).await.unwrap_err();
-            assert_eq!(error.to_string(), words);
+            assert_eq!(error.to_string(), message);
             assert!(!path.exists());
         }
     }
@@ -164,6 +156,6 @@ mod tests {
         for path in ["", "deep", "deep/disk.img", "link"] {
             assert_eq!(owner(&state_dir.join(path)), (4321, 1234), "{path}");
         }
-        assert_eq!(owner(&base.path().join("outside")), own_ids().unwrap());
+        assert_eq!(owner(&base.path().join("outside")), daemon_ids().unwrap());
     }
 }

@@ -25,18 +25,13 @@ pub(crate) enum CallError {
     /// systemd does not know the job, because it has already ended.
     NoSuchJob,
     /// A systemd unit of that name is already loaded.
-    UnitExists {
-        reason: String,
-    },
+    UnitExists { reason: String },
+    /// This connection receives systemd's signals already.
     AlreadySubscribed,
     /// The bus or systemd is not responding.
-    Unreachable {
-        reason: String,
-    },
+    Unreachable { reason: String },
     /// systemd rejected the call.
-    Refused {
-        reason: String,
-    },
+    Refused { reason: String },
 }
 
 impl CallError {
@@ -44,12 +39,12 @@ impl CallError {
     pub(crate) fn during(self, action: &'static str, unit: &str) -> UnitError {
         match self {
             Self::Unreachable { reason } => UnitError::Unreachable { reason },
-            other => UnitError::Refused { action, unit: unit.to_owned(), reason: other.words() },
+            other => UnitError::Refused { action, unit: unit.to_owned(), reason: other.reason() },
         }
     }
 
     /// Returns the text of this D-Bus error, without the name of the operation that failed.
-    pub(crate) fn words(self) -> String {
+    pub(crate) fn reason(self) -> String {
         match self {
             Self::NoSuchUnit => "the unit is not loaded".to_owned(),
             Self::NoSuchJob => "the job has ended".to_owned(),

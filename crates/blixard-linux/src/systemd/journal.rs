@@ -42,9 +42,7 @@ impl Journalctl {
 #[async_trait]
 impl Journal for Journalctl {
     async fn lines(&self, unit: RunUnitName, query: LogQuery) -> Result<LogLines, JournalError> {
-        let reading = Reading::open(&self.program, arguments(&unit, query))?;
-        let lines: LogLines = Box::pin(stream::unfold(Some(reading), Reading::step));
-        Ok(lines)
+        Reading::start(&self.program, arguments(&unit, query))
     }
 }
 
@@ -93,7 +91,7 @@ enum Next {
 }
 
 impl Reading {
-    fn open(program: &Path, arguments: Vec<String>) -> Result<Self, JournalError> {
+    fn start(program: &Path, arguments: Vec<String>) -> Result<LogLines, JournalError> {
         #[expect(clippy::disallowed_methods, reason = "the adapter's one wrapper of journalctl")]
         let mut command = Command::new(program);
         let mut child = command
@@ -107,7 +105,8 @@ impl Reading {
         let (Some(output), Some(errors)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(broken("journalctl has no output".to_owned()));
         };
-        Ok(Self { child, output: BufReader::new(output), errors })
+        let reading = Self { child, output: BufReader::new(output), errors };
+        Ok(Box::pin(stream::unfold(Some(reading), Self::step)))
     }
 
     /// Returns the next console line from `journalctl`. An error ends the stream.
@@ -184,8 +183,7 @@ impl AccessLog for Journalctl {
              --grep=^(\\Q{owner}\\E|Suppressed)\\s _SYSTEMD_UNIT={UNIT} _TRANSPORT=stdout \
              + _TRANSPORT=driver {DROPPED_MATCH} OBJECT_SYSTEMD_UNIT={UNIT}"
         );
-        let reading = Reading::open(&self.program, arguments.split(' ').map(str::to_owned).collect())?;
-        let lines: LogLines = Box::pin(stream::unfold(Some(reading), Reading::step));
+        let lines = Reading::start(&self.program, arguments.split(' ').map(str::to_owned).collect())?;
         Ok((lines, UnixMillis(now + 1)))
     }
 }

@@ -67,7 +67,7 @@ impl SystemdWatchdog {
         match link.start(LEASE_UNIT).await {
             Ok(_) => {}
             Err(CallError::NoSuchUnit) => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
-            Err(error) => return Err(failed(error.words())),
+            Err(error) => return Err(failed(error.reason())),
         }
         let confirmed = async {
             loop {

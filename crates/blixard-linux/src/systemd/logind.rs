@@ -30,7 +30,7 @@ impl SleepInhibitor for Logind {
     async fn keep(&self) -> Result<InhibitGuard, InhibitError> {
         let refused = |reason: String| InhibitError { reason };
         let link = self.bus.link().map_err(|error| refused(error.to_string()))?;
-        let lock = link.inhibit_sleep(WHO, WHY).await.map_err(|error| refused(error.words()))?;
+        let lock = link.inhibit_sleep(WHO, WHY).await.map_err(|error| refused(error.reason()))?;
         Ok(InhibitGuard::holding(lock))
     }
 }

@@ -52,35 +52,6 @@ impl Systemd {
     pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
         shutdown::shutdown_without_unit(&self.bus.link()?, order).await
     }
-
-    fn is_new(&self, unit_name: &str) -> bool {
-        self.foreign_units.lock().insert(unit_name.to_owned())
-    }
-
-    async fn observe_units(&self) -> Result<Vec<ObservedUnit>, UnitError> {
-        let link = &self.bus.link()?;
-        let units = link.units(RUN_UNITS).await.map_err(|error| error.during(OBSERVE, RUN_UNITS))?;
-        let vms = units.into_iter().filter_map(|(name, path)| {
-            let vm = RunUnitName::vm(&name);
-            if vm.is_none() && self.is_new(&name) {
-                tracing::warn!(unit = name, "ignoring a unit whose name only resembles a VM's");
-            }
-            Some((vm?, path))
-        });
-        let read =
-            |(vm, path)| async move { Ok(link.properties(&path).await?.map(|unit| unit.observed(vm))) };
-        read_all(vms.map(read)).await
-    }
-
-    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
-        let link = &self.bus.link()?;
-        // Look the unit up by name, not by object path. Reading a missing unit's path loads it, and unloading it
-        // signals a change, which would trigger another read in an endless loop.
-        let read = |vm: VmId| async move {
-            Ok(link.unit(RunUnitName::of(&vm).as_str()).await?.map(|unit| unit.observed(vm)))
-        };
-        read_all(vms.into_iter().map(read)).await
-    }
 }
 
 /// Runs a few reads at a time, and leaves out the units that are not loaded.
@@ -110,11 +81,28 @@ impl UnitManager for Systemd {
     }
 
     async fn observe(&self) -> Result<Vec<ObservedUnit>, UnitError> {
-        self.observe_units().await
+        let link = &self.bus.link()?;
+        let units = link.units(RUN_UNITS).await.map_err(|error| error.during(OBSERVE, RUN_UNITS))?;
+        let vms = units.into_iter().filter_map(|(name, path)| {
+            let vm = RunUnitName::vm(&name);
+            if vm.is_none() && self.foreign_units.lock().insert(name.clone()) {
+                tracing::warn!(unit = name, "ignoring a unit whose name only resembles a VM's");
+            }
+            Some((vm?, path))
+        });
+        let read =
+            |(vm, path)| async move { Ok(link.properties(&path).await?.map(|unit| unit.observed(vm))) };
+        read_all(vms.map(read)).await
     }
 
     async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
-        self.observe_vms(vms).await
+        let link = &self.bus.link()?;
+        // Look the unit up by name, not by object path. Reading a missing unit's path loads it, and unloading it
+        // signals a change, which would trigger another read in an endless loop.
+        let read = |vm: VmId| async move {
+            Ok(link.unit(RunUnitName::of(&vm).as_str()).await?.map(|unit| unit.observed(vm)))
+        };
+        read_all(vms.into_iter().map(read)).await
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

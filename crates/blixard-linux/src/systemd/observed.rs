@@ -59,8 +59,8 @@ impl UnitProperties {
     /// Collects a unit's properties. Returns `None` unless the unit was loaded throughout the read. systemd answers for
     /// any name, with `not-found`.
     pub(crate) fn new(read: Vec<(&'static str, OwnedValue)>) -> Option<Self> {
-        let is = |value: &OwnedValue, text| <&str>::try_from(value).is_ok_and(|is| is == text);
-        let loaded = read.iter().all(|(name, value)| *name != LOAD_STATE || is(value, "loaded"));
+        let is_loaded = |value: &OwnedValue| <&str>::try_from(value).is_ok_and(|state| state == "loaded");
+        let loaded = read.iter().all(|(name, value)| *name != LOAD_STATE || is_loaded(value));
         loaded.then(|| Self(read.into_iter().collect()))
     }
 
@@ -187,6 +187,8 @@ mod tests {
         assert_eq!(state("deactivating", "stop-sigterm", 7), UnitState::Deactivating);
         assert_eq!(state("failed", "failed", 0), ended);
         assert_eq!(state("inactive", "dead", 0), ended);
+        assert_eq!(state("inactive", "dead", 7), UnitState::Activating);
+        assert_eq!(state("failed", "failed-before-auto-restart", 0), UnitState::Activating);
     }
 
     #[test]
@@ -200,16 +202,6 @@ mod tests {
         };
         let job = UnitProperties::READ.iter().position(|(_, name)| *name == "Job").unwrap();
         assert_eq!([0, job, usize::MAX].map(started_at), [false, true, false]);
-    }
-
-    #[test]
-    fn unit_with_queued_job_is_activating() {
-        assert_eq!(state("inactive", "dead", 7), UnitState::Activating);
-    }
-
-    #[test]
-    fn unit_awaiting_auto_restart_is_activating() {
-        assert_eq!(state("failed", "failed-before-auto-restart", 0), UnitState::Activating);
     }
 
     #[test]

@@ -55,20 +55,11 @@ enum RunError {
     Other(SandboxError),
 }
 
-impl RunError {
-    fn into_sandbox_error(self) -> SandboxError {
-        match self {
-            Self::Bus(reason) => SandboxError::Lost { reason: format!("systemd is unreachable: {reason}") },
-            Self::Other(error) => error,
-        }
-    }
-}
-
 impl From<CallError> for RunError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Unreachable { reason } => Self::Bus(reason),
-            other => Self::Other(SandboxError::Start { reason: other.words() }),
+            other => Self::Other(SandboxError::Start { reason: other.reason() }),
         }
     }
 }
@@ -107,27 +98,6 @@ impl SystemdSandbox {
         Self { bus, options, memory: MemoryController::detect(), janitor, started: AtomicU64::new(0) }
     }
 
-    /// Runs the sandboxed program, and retries in a new unit if the D-Bus connection is lost, because the first unit's
-    /// result is then unavailable.
-    async fn run_with_retries(
-        &self,
-        program: SandboxedProgram,
-        stderr: StderrSink<'_>,
-    ) -> Result<SandboxOutput, SandboxError> {
-        let mut attempt = 1;
-        loop {
-            match self.run_unit(&program, stderr).await {
-                Err(RunError::Bus(reason)) if attempt < ATTEMPTS => {
-                    tracing::warn!(purpose = program.purpose, reason, "systemd is unreachable; retrying");
-                    attempt += 1;
-                    // Pause before retrying, because the loss of the D-Bus connection may not have been detected yet.
-                    tokio::time::sleep(PAUSE).await;
-                }
-                ended => return ended.map_err(RunError::into_sandbox_error),
-            }
-        }
-    }
-
     async fn run_unit(
         &self,
         program: &SandboxedProgram,
@@ -163,12 +133,28 @@ impl SystemdSandbox {
 
 #[async_trait]
 impl Sandbox for SystemdSandbox {
+    /// Retries in a new unit if the D-Bus connection is lost, because the first unit's result is then unavailable.
     async fn run(
         &self,
         program: SandboxedProgram,
         stderr: StderrSink<'_>,
     ) -> Result<SandboxOutput, SandboxError> {
-        self.run_with_retries(program, stderr).await
+        let mut attempt = 1;
+        loop {
+            match self.run_unit(&program, stderr).await {
+                Err(RunError::Bus(reason)) if attempt < ATTEMPTS => {
+                    tracing::warn!(purpose = program.purpose, reason, "systemd is unreachable; retrying");
+                    attempt += 1;
+                    // Pause before retrying, because the loss of the D-Bus connection may not have been detected yet.
+                    tokio::time::sleep(PAUSE).await;
+                }
+                Err(RunError::Bus(reason)) => {
+                    return Err(SandboxError::Lost { reason: format!("systemd is unreachable: {reason}") });
+                }
+                Err(RunError::Other(error)) => return Err(error),
+                Ok(output) => return Ok(output),
+            }
+        }
     }
 }
 
@@ -182,7 +168,7 @@ impl Services for SystemdSandbox {
         let stdin = stdin.map_err(|error| failed(error.to_string()))?;
         let settings = properties::service_properties(&service, &self.options, self.memory, stdin);
         let result = super::start::run_job(&link, &service.unit, &settings, &[]).await;
-        match result.map_err(|error| failed(error.words()))?.as_str() {
+        match result.map_err(|error| failed(error.reason()))?.as_str() {
             super::start::DONE => Ok(()),
             other => Err(failed(format!("the job to start {} ended with `{other}`", service.unit))),
         }

@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::host::unit::IDENTITY_DIR;
+use blixard_core::host::shares::{ENV_SHARES, SHARES_DIR};
+use blixard_core::host::unit::{ENV_RBD, IDENTITY_DIR, RBD_DIR};
 use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, TransientUnit};
 use blixard_model::definition::{Account, ENV_IDENTITY};
 use blixard_model::lease_watchdog::EXIT_STOPPED;
@@ -49,13 +50,15 @@ pub(crate) enum BadUnit {
 pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     let mut all = program(unit)?;
     all.extend(directories(unit)?);
-    all.extend(identity_mount(unit));
-    all.extend(rbd_mount(unit));
-    all.extend(shares_mount(unit));
+    all.extend(mounts(unit));
     all.extend(order(unit));
     all.extend(lifecycle(unit));
     all.extend(restart(unit.restart));
-    all.extend(requested_exit(unit.restart));
+    if unit.restart != RestartPolicy::Never {
+        // Each has a list of statuses and one of signals.
+        let requested_exit = || Value::from((vec![i32::from(EXIT_STOPPED)], Vec::<i32>::new()));
+        all.extend([("RestartPreventExitStatus", requested_exit()), ("SuccessExitStatus", requested_exit())]);
+    }
     all.extend(limits(unit));
     all.extend(sandbox(unit.account.as_ref()));
     Ok(all)
@@ -63,29 +66,29 @@ pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
 
 /// Returns the properties of the oneshot unit that requests a guest's shutdown. It has the hypervisor's sandbox, and
 /// uses the directories of the hypervisor's unit without removing them.
-pub(crate) fn stop_settings(ask: &GracefulStop) -> Vec<Setting> {
-    let description = format!("Graceful shutdown of {}", ask.run);
-    let (slice, argv) = (ask.slice.clone(), vec![ask.program.clone()]);
-    let mut all = execution(description, slice, &ask.program, argv, &ask.environment);
-    all.extend(account(ask.account.as_ref()));
-    let writable = vec![ask.working_directory.clone(), ask.runtime_directory.clone()];
+pub(crate) fn stop_settings(request: &GracefulStop) -> Vec<Setting> {
+    let description = format!("Graceful shutdown of {}", request.run);
+    let (slice, argv) = (request.slice.clone(), vec![request.program.clone()]);
+    let mut all = execution(description, slice, &request.program, argv, &request.environment);
+    all.extend(account(request.account.as_ref()));
+    let writable = vec![request.working_directory.clone(), request.runtime_directory.clone()];
     all.extend([
-        ("SyslogIdentifier", ask.name.to_string().into()),
-        ("WorkingDirectory", ask.working_directory.clone().into()),
+        ("SyslogIdentifier", request.name.to_string().into()),
+        ("WorkingDirectory", request.working_directory.clone().into()),
         ("ReadWritePaths", writable.into()),
         // Shares the hypervisor's private /tmp and /var/tmp, where its control socket may be.
-        ("JoinsNamespaceOf", vec![ask.run.to_string()].into()),
+        ("JoinsNamespaceOf", vec![request.run.to_string()].into()),
         ("Type", "oneshot".into()),
         ("CollectMode", "inactive-or-failed".into()),
         ("KillMode", "control-group".into()),
         ("KillSignal", SIGKILL.into()),
         ("SendSIGKILL", true.into()),
-        ("TimeoutStartUSec", microseconds(ask.timeout_ms).into()),
+        ("TimeoutStartUSec", microseconds(request.timeout_ms).into()),
         ("MemoryMax", STOP_MEMORY_MAX.into()),
         ("TasksMax", STOP_TASKS_MAX.into()),
         ("DevicePolicy", "closed".into()),
     ]);
-    all.extend(sandbox(ask.account.as_ref()));
+    all.extend(sandbox(request.account.as_ref()));
     all
 }
 
@@ -140,23 +143,19 @@ fn directories(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     ])
 }
 
-/// Mounts the runtime directory of a VM with an identity disk at the path that is built into its runner.
-fn identity_mount(unit: &TransientUnit) -> Option<Setting> {
-    // The source, the target, whether the source may be missing, and the mount flags.
-    let mount = (unit.runtime_directory.clone(), IDENTITY_DIR.to_owned(), false, 0_u64);
-    unit.environment.contains_key(ENV_IDENTITY).then(|| ("BindPaths", vec![mount].into()))
-}
-
-fn shares_mount(unit: &TransientUnit) -> Option<Setting> {
-    use blixard_core::host::shares::{ENV_SHARES, SHARES_DIR};
-    let mount = (unit.environment.get(ENV_SHARES)?.clone(), SHARES_DIR.to_owned(), false, 0_u64);
-    Some(("BindPaths", vec![mount].into()))
-}
-
-fn rbd_mount(unit: &TransientUnit) -> Option<Setting> {
-    use blixard_core::host::unit::{ENV_RBD, RBD_DIR};
-    let mount = (unit.environment.get(ENV_RBD)?.clone(), RBD_DIR.to_owned(), false, 0_u64);
-    Some(("BindReadOnlyPaths", vec![mount].into()))
+/// Mounts the directories of the identity disk, the RBD devices and the shares at the paths that are built into the
+/// VM's runner.
+fn mounts(unit: &TransientUnit) -> impl Iterator<Item = Setting> {
+    let identity = unit.environment.contains_key(ENV_IDENTITY).then_some(&unit.runtime_directory);
+    let mounts = [
+        ("BindPaths", identity, IDENTITY_DIR),
+        ("BindReadOnlyPaths", unit.environment.get(ENV_RBD), RBD_DIR),
+        ("BindPaths", unit.environment.get(ENV_SHARES), SHARES_DIR),
+    ];
+    mounts.into_iter().filter_map(|(name, source, target)| -> Option<Setting> {
+        // The source, the target, whether the source may be missing, and the mount flags.
+        Some((name, vec![(source?.clone(), target.to_owned(), false, 0_u64)].into()))
+    })
 }
 
 /// The part of a directory's path after `/run/`.
@@ -181,8 +180,10 @@ pub(crate) fn lifecycle(unit: &TransientUnit) -> Vec<Setting> {
         Readiness::Executed => vec![("Type", "exec".into())],
         Readiness::Notified => vec![("Type", "notify".into()), ("NotifyAccess", "all".into())],
     };
-    settings.extend([("CollectMode", collect_mode(unit.restart).into())]);
+    // A failed unit that is never restarted stays loaded, so that the daemon can observe its result (systemd.unit(5)).
+    let collect_mode = if unit.restart == RestartPolicy::Never { "inactive" } else { "inactive-or-failed" };
     settings.extend([
+        ("CollectMode", collect_mode.into()),
         ("KillMode", "control-group".into()),
         ("KillSignal", SIGKILL.into()),
         ("SendSIGKILL", true.into()),
@@ -190,15 +191,6 @@ pub(crate) fn lifecycle(unit: &TransientUnit) -> Vec<Setting> {
         ("TimeoutStopUSec", microseconds(unit.stop_timeout_ms).into()),
     ]);
     settings
-}
-
-/// The unit's `CollectMode`. A failed unit that is never restarted stays loaded, so that the daemon can observe its
-/// result (systemd.unit(5)).
-fn collect_mode(policy: RestartPolicy) -> &'static str {
-    match policy {
-        RestartPolicy::Never => "inactive",
-        RestartPolicy::Always { .. } => "inactive-or-failed",
-    }
 }
 
 pub(crate) fn restart(policy: RestartPolicy) -> Vec<Setting> {
@@ -212,14 +204,6 @@ pub(crate) fn restart(policy: RestartPolicy) -> Vec<Setting> {
             ("StartLimitIntervalUSec", microseconds(within_ms).into()),
         ],
     }
-}
-
-fn requested_exit(policy: RestartPolicy) -> impl Iterator<Item = Setting> {
-    // Each has a list of statuses and one of signals.
-    let names = ["RestartPreventExitStatus", "SuccessExitStatus"]
-        .into_iter()
-        .filter(move |_| policy != RestartPolicy::Never);
-    names.map(|name| (name, (vec![i32::from(EXIT_STOPPED)], Vec::<i32>::new()).into()))
 }
 
 fn limits(unit: &TransientUnit) -> Vec<Setting> {
@@ -266,15 +250,11 @@ fn sandbox(account: Option<&Account>) -> Vec<Setting> {
     // switch users.
     if account.is_some_and(|account| account.user != ROOT) {
         all.extend(unprivileged(Allowed::default()));
-        all.push(("RestrictAddressFamilies", (true, families()).into()));
+        // For control sockets, forwarded ports and interface queries.
+        let families = vec!["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK", "AF_VSOCK"];
+        all.push(("RestrictAddressFamilies", (true, families).into()));
     }
     all
-}
-
-/// The socket address families that a VM's processes may use, for control sockets, forwarded ports and interface
-/// queries.
-fn families() -> Vec<String> {
-    ["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK", "AF_VSOCK"].map(str::to_owned).to_vec()
 }
 
 pub(crate) const fn microseconds(milliseconds: u64) -> u64 {
@@ -282,4 +262,4 @@ pub(crate) const fn microseconds(milliseconds: u64) -> u64 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

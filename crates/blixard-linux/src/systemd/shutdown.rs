@@ -22,7 +22,6 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::bus::{BusLink, JobEnd};
-use super::directory::ids;
 use super::error::CallError;
 use super::settings::{PATH, stop_settings};
 use super::start::{DONE, make_job};
@@ -55,7 +54,7 @@ pub(crate) async fn shutdown_without_unit(
     let Some(group) = group_of_hypervisor(link, request).await.map_err(during)? else {
         return Ok(ShutdownOutcome::Ended);
     };
-    let owner = request.account.as_ref().map(ids).transpose()?;
+    let owner = request.account.as_ref().map(crate::account::numbers).transpose()?;
     // The shutdown program is killed on drop, when the guest has exited or the timeout has expired.
     let _child = match command(request, owner).spawn() {
         Ok(child) => child,
@@ -123,30 +122,14 @@ fn command(request: &GracefulStop, owner: Option<(u32, u32)>) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::ffi::OsStr;
 
-    use blixard_model::VmId;
-    use blixard_model::unit::{RunUnitName, StopUnitName};
-
     use super::*;
+    use crate::systemd::settings::tests::graceful_stop;
 
     #[test]
     fn shutdown_program_gets_same_path_as_units() {
-        let vm: VmId = "web".parse().unwrap();
-        let request = GracefulStop {
-            run: RunUnitName::of(&vm),
-            name: StopUnitName::of(&vm),
-            slice: "blixard-default.slice".to_owned(),
-            account: None,
-            program: "/nix/store/x/bin/microvm-shutdown".to_owned(),
-            environment: BTreeMap::from([("MAINPID".to_owned(), "41".to_owned())]),
-            working_directory: "/var/lib/blixard/vms/default/web".to_owned(),
-            runtime_directory: "/run/blixard-vms/default/web".to_owned(),
-            main_pid: 41,
-            timeout_ms: 30_000,
-        };
-        let command = command(&request, None);
+        let command = command(&graceful_stop(), None);
         let mut variables: Vec<_> = command.as_std().get_envs().collect();
         variables.sort_unstable();
         let (main_pid, path) = (Some(OsStr::new("41")), Some(OsStr::new(PATH)));

@@ -72,9 +72,8 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
 /// credentials is missing.
 pub async fn run_unit_settings(unit: &TransientUnit) -> Result<Vec<Setting>, UnitError> {
     let name = unit.name.as_str();
-    let refused =
-        |bad: BadUnit| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason: bad.to_string() };
-    let mut settings = settings(unit).map_err(refused)?;
+    let refused = |reason: String| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason };
+    let mut settings = settings(unit).map_err(|bad| refused(bad.to_string()))?;
     settings.extend(virtiofs_unit::ties(unit));
     settings.extend(tap_unit::ties(unit));
     settings.extend(table_unit::ties(unit));

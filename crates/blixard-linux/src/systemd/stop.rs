@@ -71,7 +71,7 @@ pub(crate) async fn stop_run(link: &BusLink, unit: &RunUnitName) -> Result<(), U
         |_| UnitError::Job { action: ACTION, unit: unit.as_str().to_owned(), result: "timeout".to_owned() };
     timeout(JOB_MARGIN, emptied).await.map_err(failed)?;
     if let Err(error) = super::host_units::stop(link, unit).await {
-        tracing::warn!(%unit, reason = error.words(), "cannot stop the VM's target");
+        tracing::warn!(%unit, reason = error.reason(), "cannot stop the VM's target");
     }
     Ok(())
 }

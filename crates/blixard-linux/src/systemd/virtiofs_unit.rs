@@ -66,7 +66,7 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
     let capabilities = CAPABILITIES.iter().fold(0_u64, |all, capability| all | 1 << capability);
     // `RestrictSUIDSGID=` blocks setuid and setgid files, but also setgid directories. For writable shares,
     // `blixard-lease serve` replaces it with a system call filter that permits setgid directories
-    // (blixard-lease/src/setgid.rs).
+    // (blixard-lease/src/shim/setgid.rs).
     let has_own_filter = cfg!(target_arch = "x86_64") && !files.writable.is_empty();
     let capabilities = if has_own_filter { capabilities | TRACE_CAPABILITY } else { capabilities };
     all.extend([

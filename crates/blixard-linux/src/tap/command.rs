@@ -1,6 +1,5 @@
 //! Runs `ip` commands.
 
-use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -68,8 +67,10 @@ impl Ip {
     pub(crate) fn removal(&self, tap: &Tap) -> Vec<String> {
         // If `ip` is in the Nix store, it may be garbage-collected while the VM runs, so use the system's program of
         // the same name.
-        let name = self.program.file_name().filter(|_| self.program.starts_with(STORE_DIR));
-        let program = name.unwrap_or(self.program.as_os_str()).to_string_lossy();
+        let program = match self.program.file_name() {
+            Some(name) if self.program.starts_with(STORE_DIR) => name.to_string_lossy(),
+            _ => self.program.to_string_lossy(),
+        };
         [&*program, "link", "delete", "dev", &second_name(tap)].map(str::to_owned).into()
     }
 
@@ -91,18 +92,13 @@ impl Ip {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum Failure {
     /// `ip` is not installed.
+    #[error("{0}")]
     NoProgram(String),
+    #[error("{0}")]
     Other(String),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::NoProgram(text) | Self::Other(text)) = self;
-        out.write_str(text)
-    }
 }
 
 /// An alternative interface name that marks a tap as Blixard's. It is too long to be the primary name. The alias cannot
@@ -120,21 +116,8 @@ fn add(tap: &Tap) -> Vec<String> {
     let Some((Macvtap { link, mode }, mac)) = &tap.macvtap else {
         return add_tap_arguments(UNMARKED, tap.account.as_ref(), tap.multi_queue);
     };
-    let add = [
-        "link",
-        "add",
-        "link",
-        link,
-        "name",
-        UNMARKED,
-        "address",
-        mac,
-        "type",
-        "macvtap",
-        "mode",
-        mode.name(),
-    ];
-    add.map(str::to_owned).into()
+    let device = ["link", "add", "link", link, "name", UNMARKED, "address", mac];
+    device.into_iter().chain(["type", "macvtap", "mode", mode.name()]).map(str::to_owned).collect()
 }
 
 /// Gives the VM's account the macvtap's device file, which the runner opens.

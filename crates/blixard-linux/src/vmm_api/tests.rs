@@ -1,11 +1,9 @@
 //! The test process is the VM's hypervisor. The scenario `hypervisors` runs the real ones.
 
-use std::fs;
 use std::io::Read as _;
 use std::process::Stdio;
 
 use blixard_fakes::sandbox::ChildProcesses;
-use blixard_model::unit::RunUnitName;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -29,26 +27,15 @@ async fn serve(mut stream: UnixStream, api: Api, state: Arc<Mutex<&'static str>>
         }
     }
     let body = format!(r#"{{"state":"{}"}}"#, state.lock());
-    drop(
-        stream
-            .write_all(format!("HTTP/1.1 200 \r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())
-            .await,
-    );
+    let response = format!("HTTP/1.1 200 \r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    drop(stream.write_all(response.as_bytes()).await);
 }
 
 fn machine(api: Api, arguments: &str) -> Machine {
     let dir = tempfile::tempdir().unwrap();
     let guest = RunningGuest { vm: "web".parse().unwrap(), directory: dir.path().display().to_string() };
-    let pid = std::process::id();
-    let group = RunUnitName::of(&guest.vm).control_groups().remove(0);
-    for (path, text) in [
-        (format!("sys/fs/cgroup{group}/cgroup.procs"), format!("{pid}\n")),
-        (format!("proc/{pid}/cmdline"), arguments.replace(' ', "\0")),
-        (format!("proc/{pid}/status"), format!("Uid:\t{}\n", rustix::process::getuid().as_raw())),
-    ] {
-        let path = dir.path().join(path);
-        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, text)).unwrap();
-    }
+    let user = rustix::process::getuid().as_raw();
+    control_socket::fake_process(dir.path(), &guest, std::process::id(), user, arguments);
     let listener = UnixListener::bind(dir.path().join("api.sock")).unwrap();
     let state = Arc::new(Mutex::new("Running"));
     let shared = Arc::clone(&state);

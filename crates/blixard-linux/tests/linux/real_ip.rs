@@ -1,16 +1,21 @@
 //! Runs the networks contract with the real `ip` in a separate network namespace.
 
+use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use blixard_core::ports::taps::{Networks as _, Tap};
 use blixard_fakes::networks::contract::{self, Fixture};
 use blixard_linux::tap::IpNetworks;
+use blixard_model::VmId;
+use blixard_model::definition::{Account, OwnNumber};
 
 /// A network namespace, kept alive by a process.
 struct Namespace {
     holder: Child,
     ip: PathBuf,
+    _dir: tempfile::TempDir,
 }
 
 impl Drop for Namespace {
@@ -22,21 +27,18 @@ impl Drop for Namespace {
 
 #[allow(clippy::disallowed_methods, reason = "sets up the environment for the adapter")]
 impl Namespace {
-    fn new(dir: &Path) -> Self {
+    fn new() -> Self {
         // The process prints a line once it is in the namespace.
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "sh", "-c", "echo; exec sleep 600"]).stdout(Stdio::piped());
         let mut holder = unshare.spawn().unwrap();
-        let mut line = String::new();
-        let bytes_read = holder.stdout.take().map(|out| {
-            std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut line).unwrap_or_default()
-        });
-        assert_eq!(bytes_read, Some(1), "cannot create a network namespace");
-        let ip = dir.join("ip");
+        holder.stdout.take().unwrap().read_exact(&mut [0]).expect("cannot create a network namespace");
+        let dir = tempfile::tempdir().unwrap();
+        let ip = dir.path().join("ip");
         let script = format!("#!/bin/sh\nexec nsenter --target {} --net ip \"$@\"\n", holder.id());
         std::fs::write(&ip, script).unwrap();
         std::fs::set_permissions(&ip, std::fs::Permissions::from_mode(0o755)).unwrap();
-        Self { holder, ip }
+        Self { holder, ip, _dir: dir }
     }
 
     fn ip(&self, words: &str) -> String {
@@ -46,11 +48,14 @@ impl Namespace {
     }
 }
 
+fn plain_tap(id: &str) -> Tap {
+    Tap { id: id.to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None }
+}
+
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn ip_networks_pass_contract() {
-    let dir = tempfile::tempdir().unwrap();
-    let namespace = Namespace::new(dir.path());
+    let namespace = Namespace::new();
     namespace.ip("link add br-test type bridge");
     namespace.ip("tuntap add dev other mode tap");
     // Left by a daemon that died between creating and marking a tap.
@@ -66,10 +71,8 @@ async fn ip_networks_pass_contract() {
 #[ignore = "needs root, ip and /dev/net/tun"]
 #[allow(clippy::disallowed_methods, reason = "runs the command in place of the tap unit")]
 async fn removal_command_spares_foreign_interface() {
-    use blixard_core::ports::taps::{Networks as _, Tap};
-    let dir = tempfile::tempdir().unwrap();
-    let namespace = Namespace::new(dir.path());
-    let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None };
+    let namespace = Namespace::new();
+    let tap = plain_tap("vm-web");
     let networks = IpNetworks::new(&namespace.ip);
     let removal = networks.removal(&tap);
     let (program, arguments) = removal.split_first().unwrap();
@@ -84,19 +87,11 @@ async fn removal_command_spares_foreign_interface() {
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn tap_has_settings_that_runner_expects() {
-    use blixard_core::ports::taps::{Networks as _, Tap};
-    use blixard_model::definition::Account;
-    let dir = tempfile::tempdir().unwrap();
-    let namespace = Namespace::new(dir.path());
+    let namespace = Namespace::new();
     namespace.ip("link add br-test type bridge");
     let account = Account { user: "nobody".to_owned(), group: "nogroup".to_owned() };
-    let tap = Tap {
-        id: "vm-multi".to_owned(),
-        account: Some(account),
-        multi_queue: true,
-        bridge: Some("br-test".to_owned()),
-        macvtap: None,
-    };
+    let bridge = Some("br-test".to_owned());
+    let tap = Tap { account: Some(account), multi_queue: true, bridge, ..plain_tap("vm-multi") };
     IpNetworks::new(&namespace.ip).prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
     let shown = namespace.ip("-details link show dev vm-multi");
     for words in
@@ -104,14 +99,8 @@ async fn tap_has_settings_that_runner_expects() {
     {
         assert!(shown.contains(words), "no {words}: {shown}");
     }
-    let number = blixard_model::definition::OwnNumber::after(6);
-    let tap = Tap {
-        id: "vm-own".to_owned(),
-        account: Some(number.account()),
-        multi_queue: false,
-        bridge: None,
-        macvtap: None,
-    };
+    let number = OwnNumber::after(6);
+    let tap = Tap { account: Some(number.account()), ..plain_tap("vm-own") };
     IpNetworks::new(&namespace.ip).prepare("db".parse().unwrap(), vec![tap]).await.unwrap();
     let shown = namespace.ip("-details link show dev vm-own");
     assert!(shown.contains(&format!("user {}", number.uid())), "the UID should need no lookup: {shown}");
@@ -120,10 +109,8 @@ async fn tap_has_settings_that_runner_expects() {
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn remove_finds_interfaces_missing_from_cache() {
-    use blixard_core::ports::taps::Networks as _;
-    let dir = tempfile::tempdir().unwrap();
-    let namespace = Namespace::new(dir.path());
-    let vm: blixard_model::VmId = "web".parse().unwrap();
+    let namespace = Namespace::new();
+    let vm: VmId = "web".parse().unwrap();
     let networks = IpNetworks::new(&namespace.ip);
     assert!(networks.vms().await.unwrap().is_empty());
     namespace.ip("tuntap add dev stray mode tap");
@@ -140,13 +127,12 @@ async fn remove_finds_interfaces_missing_from_cache() {
 #[tokio::test]
 #[ignore = "needs root, ip and /dev/net/tun"]
 async fn missing_ip_only_affects_taps() {
-    use blixard_core::ports::taps::{Networks as _, Tap};
     let networks = IpNetworks::new("/nowhere/ip");
-    let vm: blixard_model::VmId = "web".parse().unwrap();
+    let vm: VmId = "web".parse().unwrap();
     networks.prepare(vm.clone(), Vec::new()).await.unwrap();
     networks.remove(vm.clone()).await.unwrap();
     assert!(networks.vms().await.unwrap().is_empty());
-    let tap = Tap { id: "vm-a".to_owned(), account: None, multi_queue: false, bridge: None, macvtap: None };
+    let tap = plain_tap("vm-a");
     let error = networks.prepare(vm, vec![tap]).await.unwrap_err().to_string();
     assert!(error.starts_with("cannot create the interface vm-a: cannot start /nowhere/ip: "), "{error}");
 }

@@ -9,7 +9,7 @@ use blixard_model::unit::RunUnitName;
 use futures_util::StreamExt;
 use tokio::time::timeout;
 
-use crate::machine::{Machine, vm};
+use crate::machine::{Machine, run, vm};
 
 #[tokio::test]
 #[ignore = "needs a test host"]
@@ -17,9 +17,7 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
     let machine = Machine::get().await?;
     let vm = vm("con-sole")?;
     let name = RunUnitName::of(&vm);
-    let journal = Journalctl::new("journalctl");
-    let (tail, follow) = (None, true);
-    let mut followed = journal.lines(name.clone(), LogQuery { tail, follow, since: None }).await?;
+    let mut followed = read(&name, None, true).await?;
     // Unique text, because the journal may contain an earlier run.
     let round = std::process::id();
     let script =
@@ -30,8 +28,7 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
     machine.systemd.stop(name.clone()).await?;
     let expected = [&format!("one {round}"), "\u{fffd} two", "three", &last];
     ensure!(texts.ends_with(&expected.map(str::to_owned)), "{texts:?}");
-    let (tail, follow) = (Some(2), false);
-    let lines = journal.lines(name, LogQuery { tail, follow, since: None }).await?;
+    let lines = read(&name, Some(2), false).await?;
     let texts: Vec<String> = lines.filter_map(|line| async { Some(line.ok()?.text) }).collect().await;
     ensure!(texts == ["three", &last], "{texts:?}");
     Ok(())
@@ -42,8 +39,8 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
 async fn priority_prefix_is_plain_text() -> Result<()> {
     let machine = Machine::get().await?;
     let vm = vm("prefix")?;
-    let (name, query) = (RunUnitName::of(&vm), LogQuery { tail: None, follow: true, since: None });
-    let mut followed = Journalctl::new("journalctl").lines(name.clone(), query).await?;
+    let name = RunUnitName::of(&vm);
+    let mut followed = read(&name, None, true).await?;
     machine.systemd.start(machine.script(&vm, "echo '<6>hello'; echo last; exec sleep 1000")).await?;
     let texts = until_line(&mut followed, "last").await?;
     machine.systemd.stop(name).await?;
@@ -56,7 +53,7 @@ async fn priority_prefix_is_plain_text() -> Result<()> {
 async fn rate_limited_lines_leave_visible_gap() -> Result<()> {
     let machine = Machine::get().await?;
     let vm = vm("flood")?;
-    let (name, query) = (RunUnitName::of(&vm), LogQuery { tail: None, follow: true, since: None });
+    let name = RunUnitName::of(&vm);
     let drop_ins = format!("/run/systemd/system/{name}.d");
     std::fs::create_dir_all(&drop_ins)?;
     std::fs::write(
@@ -64,10 +61,8 @@ async fn rate_limited_lines_leave_visible_gap() -> Result<()> {
         "[Service]\nLogRateLimitIntervalSec=1s\nLogRateLimitBurst=10\n",
     )?;
     // systemd caches the list of drop-in directories.
-    #[expect(clippy::disallowed_methods, reason = "the adapter has no reload")]
-    let reloaded = std::process::Command::new("systemctl").arg("daemon-reload").status()?;
-    ensure!(reloaded.success());
-    let mut followed = Journalctl::new("journalctl").lines(name.clone(), query).await?;
+    run(&["systemctl", "daemon-reload"]).await?;
+    let mut followed = read(&name, None, true).await?;
     // journald reports the gap with the first line after the interval.
     let script = "seq 2000; while sleep 1; do echo last; done";
     machine.systemd.start(machine.script(&vm, script)).await?;
@@ -84,11 +79,14 @@ async fn silent_unit_has_empty_log() -> Result<()> {
     let _machine = Machine::get().await?;
     for tail in [None, Some(10)] {
         let name = RunUnitName::of(&vm("silent")?);
-        let lines = Journalctl::new("journalctl");
-        let lines = lines.lines(name, LogQuery { tail, follow: false, since: None }).await?;
+        let lines = read(&name, tail, false).await?;
         ensure!(lines.collect::<Vec<_>>().await.is_empty());
     }
     Ok(())
+}
+
+async fn read(unit: &RunUnitName, tail: Option<u32>, follow: bool) -> Result<LogLines> {
+    Ok(Journalctl::new("journalctl").lines(unit.clone(), LogQuery { tail, follow, since: None }).await?)
 }
 
 async fn until_line(lines: &mut LogLines, last: &str) -> Result<Vec<String>> {

@@ -1,13 +1,14 @@
 //! Exclusive access to the disposable test machine.
 
 use std::fs::File;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::TransientUnit;
 use blixard_fakes::units::contract::Fixture;
 use blixard_linux::systemd::Systemd;
 use blixard_model::VmId;
+use tokio::process::Command;
 
 /// The machine, locked by one test.
 pub(crate) struct Machine {
@@ -69,16 +70,10 @@ pub(crate) fn vm(name: &str) -> Result<VmId> {
 
 /// Runs a command and returns its output.
 pub(crate) async fn run(words: &[&str]) -> Result<String> {
-    let words = argv(words);
-    tokio::task::spawn_blocking(move || blocking(&words)).await?
-}
-
-fn blocking(words: &[String]) -> Result<String> {
     let (program, arguments) = words.split_first().context("no program")?;
     #[expect(clippy::disallowed_methods, reason = "tests act on the machine as an operator does")]
     let mut command = Command::new(program);
-    let output = command.args(arguments).stdin(Stdio::null()).output()?;
-    let stderr_text = String::from_utf8_lossy_owned(output.stderr);
-    ensure!(output.status.success(), "{words:?}: {stderr_text}");
+    let output = command.args(arguments).stdin(Stdio::null()).output().await?;
+    ensure!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -64,11 +64,8 @@ impl ChangedBlocks for QmpMirrors {
             .call(guest, TIMEOUT, async move |session| {
                 let disks: Vec<Disk> = session.execute("query-block").await?;
                 let (_, node) = find(&disks, &directory, &image)?;
-                Ok(node
-                    .dirty_bitmaps
-                    .iter()
-                    .find(|bitmap| bitmap.name == name && bitmap.recording)
-                    .map(|bitmap| bitmap.count))
+                let bitmap = node.dirty_bitmaps.iter().find(|bitmap| bitmap.name == name && bitmap.recording);
+                Ok(bitmap.map(|bitmap| bitmap.count))
             })
             .await
     }

@@ -16,7 +16,7 @@ fn resolve_all(name: &str) -> Result<Option<u32>, Error> {
 
 fn records(dir: &TempDir) -> UserRecords {
     let (vms_dir, records) = (dir.path().join("vms"), dir.path().join("userdb"));
-    UserRecords { vms_dir, records, look_up: resolve_all, alone: Arc::default() }
+    UserRecords { vms_dir, records, look_up: resolve_all, allocation: Arc::default() }
 }
 
 fn recorded(dir: &TempDir) -> BTreeSet<String> {

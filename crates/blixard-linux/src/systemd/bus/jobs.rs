@@ -7,7 +7,7 @@
 //! expect(unit) ──call──▶ path known ──▶ Ended(result) │ SignalsLost (query the job) │ Closed
 //! ```
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// An event for a task that waits for a systemd job.
@@ -66,17 +66,15 @@ impl Jobs {
     /// Registers for events about this unit's systemd jobs. Call it before creating the job.
     pub(crate) fn expect(&self, unit: &str) -> Ticket {
         let (sender, events) = mpsc::unbounded_channel();
-        if let Some(waiters) = self.waiters().as_mut() {
+        if let Some(waiters) = self.0.lock().as_mut() {
             waiters.push(Waiter { unit: unit.to_owned(), events: sender });
         }
         Ticket { events }
     }
 
     pub(crate) fn ended(&self, unit: &str, job: &str, result: &str) {
-        self.notify(
-            |waiter| waiter.unit == unit,
-            &WaiterEvent::Ended { job: job.to_owned(), result: result.to_owned() },
-        );
+        let ended = WaiterEvent::Ended { job: job.to_owned(), result: result.to_owned() };
+        self.notify(|waiter| waiter.unit == unit, &ended);
     }
 
     /// Notifies all tasks that wait for a systemd job that D-Bus signals may have been lost.
@@ -86,22 +84,16 @@ impl Jobs {
 
     /// Fails all current and future waits for systemd jobs.
     pub(crate) fn close(&self) {
-        *self.waiters() = None;
+        *self.0.lock() = None;
     }
 
     fn notify(&self, concerns: impl Fn(&Waiter) -> bool, events: &WaiterEvent) {
-        if let Some(waiters) = self.waiters().as_mut() {
+        if let Some(waiters) = self.0.lock().as_mut() {
             waiters.retain(|waiter| {
-                let is_there = !waiter.events.is_closed();
-                is_there && (!concerns(waiter) || waiter.events.send(events.clone()).is_ok())
+                let is_waiting = !waiter.events.is_closed();
+                is_waiting && (!concerns(waiter) || waiter.events.send(events.clone()).is_ok())
             });
         }
-    }
-
-    /// Locks the list of tasks that wait for systemd jobs. A panic cannot leave it half changed: each change is one
-    /// push, retain or assignment.
-    fn waiters(&self) -> MutexGuard<'_, Option<Vec<Waiter>>> {
-        self.0.lock()
     }
 }
 
@@ -134,9 +126,9 @@ mod tests {
     #[tokio::test]
     async fn all_waiters_receive_job_end() {
         let jobs = Jobs::new();
-        let (mut one, mut other) = (jobs.expect("a.service"), jobs.expect("a.service"));
+        let (mut first, mut other) = (jobs.expect("a.service"), jobs.expect("a.service"));
         jobs.ended("a.service", "/job/1", "done");
-        assert_eq!(one.wait_for_job("/job/1").await, done());
+        assert_eq!(first.wait_for_job("/job/1").await, done());
         assert_eq!(other.wait_for_job("/job/1").await, done());
     }
 
@@ -165,6 +157,6 @@ mod tests {
         let jobs = Jobs::new();
         drop(jobs.expect("a.service"));
         jobs.ended("b.service", "/job/1", "done");
-        assert!(jobs.waiters().as_ref().unwrap().is_empty());
+        assert!(jobs.0.lock().as_ref().unwrap().is_empty());
     }
 }

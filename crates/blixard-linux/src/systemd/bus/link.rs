@@ -182,19 +182,19 @@ impl BusLink {
 
     /// The properties of a systemd unit; `None` if the unit is not loaded.
     pub(crate) async fn unit(&self, name: &str) -> Result<Option<UnitProperties>, CallError> {
-        match self.limited(self.manager.get_unit(name)).await {
-            Ok(path) => self.properties(&path).await,
-            Err(CallError::NoSuchUnit) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let Some(path) = self.unit_path(name).await? else { return Ok(None) };
+        self.properties(&path).await
     }
 
     /// Whether a unit of that name is loaded.
     pub(crate) async fn is_loaded(&self, name: &str) -> Result<bool, CallError> {
+        Ok(self.unit_path(name).await?.is_some())
+    }
+
+    async fn unit_path(&self, name: &str) -> Result<Option<OwnedObjectPath>, CallError> {
         match self.limited(self.manager.get_unit(name)).await {
-            Ok(_) => Ok(true),
-            Err(CallError::NoSuchUnit) => Ok(false),
-            Err(error) => Err(error),
+            Err(CallError::NoSuchUnit) => Ok(None),
+            path => path.map(Some),
         }
     }
 

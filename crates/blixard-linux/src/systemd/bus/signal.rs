@@ -6,8 +6,6 @@ use zbus::Message;
 use zbus::message::Type;
 use zbus::zvariant::OwnedObjectPath;
 
-use crate::systemd::unit_path;
-
 /// The name of systemd on the bus.
 pub(crate) const SYSTEMD: &str = "org.freedesktop.systemd1";
 /// The D-Bus name of the message bus itself.
@@ -35,19 +33,11 @@ pub(crate) const RULES: [&str; 6] = [
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Signal {
-    /// systemd has disconnected from the bus or reconnected.
-    Owner {
-        /// systemd's new unique D-Bus name, or `None` if it has disconnected.
-        now: Option<String>,
-    },
-    /// A systemd job has ended.
-    JobRemoved {
-        /// The D-Bus object path of the systemd job.
-        job: String,
-        unit: String,
-        /// The result of the systemd job, such as `done`, `failed`, `timeout` or `canceled`.
-        result: String,
-    },
+    /// systemd has reconnected to the bus under the unique name `now`, or has disconnected.
+    Owner { now: Option<String> },
+    /// The systemd job with the object path `job` has ended, with a result such as `done`, `failed`, `timeout` or
+    /// `canceled`.
+    JobRemoved { job: String, unit: String, result: String },
     /// The properties of a systemd unit have changed.
     Unit { name: String },
     /// systemd has finished reloading its unit files.
@@ -72,9 +62,7 @@ impl Signal {
             return None;
         }
         match (interface, member) {
-            (PROPERTIES, "PropertiesChanged") => {
-                unit_path::unit_at(header.path()?).map(|name| Self::Unit { name })
-            }
+            (PROPERTIES, "PropertiesChanged") => unit_at(header.path()?).map(|name| Self::Unit { name }),
             (MANAGER, member) => Self::of_manager(message, member),
             _ => None,
         }
@@ -106,6 +94,32 @@ impl Signal {
             _ => None,
         }
     }
+}
+
+/// The prefix of the D-Bus object paths of all systemd units.
+const UNITS: &str = "/org/freedesktop/systemd1/unit";
+
+/// Returns the name of the unit at a D-Bus object path, or `None` if `path` is not a unit's object path.
+///
+/// As in `sd_bus_path_encode(3)`, a leading digit and every byte outside `A-Z a-z 0-9` is escaped as `_` and two hex
+/// digits.
+fn unit_at(path: &str) -> Option<String> {
+    let label = path.strip_prefix(UNITS)?.strip_prefix('/')?;
+    let mut name = Vec::with_capacity(label.len());
+    let mut rest = label.bytes();
+    while let Some(byte) = rest.next() {
+        name.push(match byte {
+            b'_' => hex(rest.next()?)? << 4 | hex(rest.next()?)?,
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => byte,
+            _ => return None,
+        });
+    }
+    String::from_utf8(name).ok()
+}
+
+fn hex(digit: u8) -> Option<u8> {
+    let value = char::from(digit).to_digit(16)?;
+    u8::try_from(value).ok()
 }
 
 #[cfg(test)]
@@ -185,5 +199,31 @@ mod tests {
         };
         assert_eq!(owner(""), Some(Signal::Owner { now: None }));
         assert_eq!(owner(":1.9"), Some(Signal::Owner { now: Some(":1.9".to_owned()) }));
+    }
+
+    #[test]
+    fn escaped_path_decodes_to_unit_name() {
+        for (label, name) in [
+            ("dbus_2eservice", "dbus.service"),
+            ("_31a_5f", "1a_"),
+            (r"blixard_2dvm_2da_2db_5cx2dc_2drun_2eservice", r"blixard-vm-a-b\x2dc-run.service"),
+        ] {
+            assert_eq!(unit_at(&format!("{UNITS}/{label}")).as_deref(), Some(name));
+        }
+    }
+
+    #[test]
+    fn other_paths_name_no_unit() {
+        for path in [
+            "/org/freedesktop/systemd1",
+            "/org/freedesktop/systemd1/unit",
+            "/org/freedesktop/systemd1/units/a",
+            "/org/freedesktop/systemd1/unit/a/b",
+            "/org/freedesktop/systemd1/unit/a_2",
+            "/org/freedesktop/systemd1/unit/a_zz",
+            "/org/freedesktop/systemd1/unit/_ff",
+        ] {
+            assert_eq!(unit_at(path), None, "{path}");
+        }
     }
 }

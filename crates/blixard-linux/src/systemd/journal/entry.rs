@@ -48,7 +48,7 @@ pub(super) fn parse(entry: &[u8]) -> Option<LogLine> {
     // but have a different systemd invocation ID.
     let is_run_unit = entry.unit.as_deref().and_then(RunUnitName::vm).is_some();
     Some(LogLine {
-        run_id: entry.invocation_id.filter(|_| is_run_unit),
+        run_id: if is_run_unit { entry.invocation_id } else { None },
         at: UnixMillis(microseconds / 1000),
         // Remove the carriage return, because a serial console ends lines with CRLF.
         text: text.trim_end_matches('\r').to_owned(),

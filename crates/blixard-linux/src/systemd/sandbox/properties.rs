@@ -189,14 +189,11 @@ fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting
 }
 
 fn network(network: Network) -> Vec<Setting> {
-    let families = |names: &[&str]| {
-        let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        // `true` makes the list of address families an allow list.
-        ("RestrictAddressFamilies", Value::from((true, names)))
-    };
+    // `true` makes the list of address families an allow list.
+    let families = |names: Vec<&'static str>| ("RestrictAddressFamilies", Value::from((true, names)));
     match network {
-        Network::None => vec![("PrivateNetwork", true.into()), families(&["AF_UNIX"])],
-        Network::Host => vec![families(&["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK"])],
+        Network::None => vec![("PrivateNetwork", true.into()), families(vec!["AF_UNIX"])],
+        Network::Host => vec![families(vec!["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK"])],
     }
 }
 
@@ -219,9 +216,12 @@ fn sandbox(access: &Access, options: &SandboxOptions) -> Vec<Setting> {
     let is_owner = access.privilege == Privilege::OwnsFiles;
     // Hide the system bus, because it offers services to unprivileged users too.
     let mut hidden = vec!["-/run/dbus".to_owned()];
-    // These capabilities would open the sockets of other services.
-    let sockets = ["-/run/systemd/private", "-/nix/var/nix/daemon-socket", "-/run/docker.sock"];
-    hidden.extend(sockets.into_iter().filter(|_| is_owner).map(str::to_owned));
+    if is_owner {
+        // These capabilities would open the sockets of other services.
+        hidden.extend(
+            ["-/run/systemd/private", "-/nix/var/nix/daemon-socket", "-/run/docker.sock"].map(str::to_owned),
+        );
+    }
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));
     let mut all = vec![("InaccessiblePaths", hidden.into()), ("PrivateDevices", true.into())];
     all.extend(baseline(if is_owner { &["RestrictSUIDSGID"] } else { &[] }));

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use blixard_core::ports::sandbox::{Limits, Network};
 
 use super::*;
+use crate::systemd::settings::tests::text;
 
 fn program() -> SandboxedProgram {
     SandboxedProgram {
@@ -23,39 +24,27 @@ fn program() -> SandboxedProgram {
     }
 }
 
-fn describe_result(result: &str, status: i32) -> String {
-    match (Outcome { result: result.to_owned(), status }).end(&program()) {
-        Ok(end) => format!("{end:?}"),
-        Err(error) => error.to_string(),
-    }
-}
-
 #[test]
 fn unit_results_map_to_exits_and_limits() {
-    assert_eq!(describe_result("success", 0), "Exited(0)");
-    assert_eq!(describe_result("exit-code", 1), "Exited(1)");
-    assert_eq!(describe_result("signal", 6), "Killed(6)");
-    assert_eq!(describe_result("core-dump", 11), "Killed(11)");
-    assert_eq!(
-        describe_result("timeout", 9),
-        "the sandboxed program was stopped: the program ran longer than 60 s"
-    );
-    assert_eq!(
-        describe_result("oom-kill", 9),
-        "the sandboxed program was stopped: the program needed more than 512 MiB of memory"
-    );
-    assert_eq!(
-        describe_result("exit-code", 203),
-        "cannot start the sandboxed program: /usr/bin/nix cannot be executed"
-    );
-    assert_eq!(
-        describe_result("exit-code", 226),
-        "cannot start the sandboxed program: systemd could not prepare /usr/bin/nix: exit status 226, see systemd.exec(5)"
-    );
-    assert_eq!(
-        describe_result("resources", 0),
-        "cannot start the sandboxed program: its unit ended with `resources`"
-    );
+    let cases = [
+        ("success", 0, "Exited(0)"),
+        ("exit-code", 1, "Exited(1)"),
+        ("signal", 6, "Killed(6)"),
+        ("core-dump", 11, "Killed(11)"),
+        ("timeout", 9, "the sandboxed program was stopped: the program ran longer than 60 s"),
+        ("oom-kill", 9, "the sandboxed program was stopped: the program needed more than 512 MiB of memory"),
+        ("exit-code", 203, "cannot start the sandboxed program: /usr/bin/nix cannot be executed"),
+        (
+            "exit-code",
+            226,
+            "cannot start the sandboxed program: systemd could not prepare /usr/bin/nix: exit status 226, see systemd.exec(5)",
+        ),
+        ("resources", 0, "cannot start the sandboxed program: its unit ended with `resources`"),
+    ];
+    for (result, status, expected) in cases {
+        let end = Outcome { result: result.to_owned(), status }.end(&program());
+        assert_eq!(end.map_or_else(|error| error.to_string(), |end| format!("{end:?}")), expected);
+    }
 }
 
 fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {
@@ -64,13 +53,9 @@ fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {
 
 fn written_with(program: &SandboxedProgram, options: &SandboxOptions, memory: MemoryController) -> String {
     let (_streams, ends) = streams::pipes(&program.access).unwrap();
-    let settings = properties::properties("blixard-confined-x.service", program, options, memory, ends);
-    let lines: Vec<String> = settings
-        .iter()
-        .filter(|(name, _)| !name.ends_with("FileDescriptor"))
-        .map(|(name, value)| format!("{name} = {value}"))
-        .collect();
-    lines.join("\n")
+    let mut settings = properties::properties("blixard-confined-x.service", program, options, memory, ends);
+    settings.retain(|(name, _)| !name.ends_with("FileDescriptor"));
+    text(&settings)
 }
 
 #[tokio::test]

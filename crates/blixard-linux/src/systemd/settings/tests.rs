@@ -41,7 +41,23 @@ fn unit() -> TransientUnit {
     }
 }
 
-fn text(settings: &[Setting]) -> String {
+pub(crate) fn graceful_stop() -> GracefulStop {
+    let vm: VmId = "acme/web-1".parse().unwrap();
+    GracefulStop {
+        run: RunUnitName::of(&vm),
+        name: StopUnitName::of(&vm),
+        slice: "blixard-acme.slice".to_owned(),
+        account: None,
+        program: "/nix/store/x/bin/microvm-shutdown".to_owned(),
+        environment: BTreeMap::from([("MAINPID".to_owned(), "41".to_owned())]),
+        working_directory: "/var/lib/blixard/vms/acme/web-1".to_owned(),
+        runtime_directory: "/run/blixard-vms/acme/web-1".to_owned(),
+        main_pid: 41,
+        timeout_ms: 30_000,
+    }
+}
+
+pub(crate) fn text(settings: &[Setting]) -> String {
     let lines: Vec<String> = settings.iter().map(|(name, value)| format!("{name} = {value}")).collect();
     lines.join("\n")
 }
@@ -53,20 +69,7 @@ fn vm_unit_properties_match_snapshot() {
 
 #[test]
 fn stop_unit_has_hypervisor_sandbox() {
-    let vm: VmId = "acme/web-1".parse().unwrap();
-    let ask = GracefulStop {
-        run: RunUnitName::of(&vm),
-        name: StopUnitName::of(&vm),
-        slice: "blixard-acme.slice".to_owned(),
-        account: None,
-        program: "/nix/store/x/bin/microvm-shutdown".to_owned(),
-        environment: BTreeMap::from([("MAINPID".to_owned(), "41".to_owned())]),
-        working_directory: "/var/lib/blixard/vms/acme/web-1".to_owned(),
-        runtime_directory: "/run/blixard-vms/acme/web-1".to_owned(),
-        main_pid: 41,
-        timeout_ms: 30_000,
-    };
-    insta::assert_snapshot!(text(&stop_settings(&ask)), @r#"
+    insta::assert_snapshot!(text(&stop_settings(&graceful_stop())), @r#"
     Description = "Graceful shutdown of blixard-vm-acme-web\\x2d1-run.service"
     Slice = "blixard-acme.slice"
     ExecStartEx = [("/nix/store/x/bin/microvm-shutdown", ["/nix/store/x/bin/microvm-shutdown"], ["no-env-expand"])]
