@@ -24,8 +24,8 @@ use tokio_rustls::{TlsAcceptor, client, server};
 
 use self::certificates::Certificates;
 use crate::tls::signatures::verifies_signatures;
-use crate::tls::{TlsSetupError, acceptor, builder_of_clients, connector, crypto_provider};
-use crate::token::{KeyPin, TokenSecret, trimmed};
+use crate::tls::{TlsSetupError, acceptor, builder_of_clients, connector, crypto_provider, rustls_cause};
+use crate::token::{KeyPin, TokenSecret, decode, trimmed};
 
 pub(crate) use certificates::P256Key;
 
@@ -81,16 +81,11 @@ impl FromStr for AccessToken {
         let (secret, pin, addresses) = (part()?, part()?, part()?);
         let addresses: Result<_, _> = addresses.split(',').map(str::parse).collect();
         Ok(Self {
-            secret: TokenSecret(decode("secret", secret)?),
-            pin: KeyPin(decode("server key", pin)?),
+            secret: decode(secret).map(TokenSecret).ok_or(AccessTokenError::Damaged { part: "secret" })?,
+            pin: decode(pin).map(KeyPin).ok_or(AccessTokenError::Damaged { part: "server key" })?,
             addresses: addresses.map_err(|_| AccessTokenError::Damaged { part: "address list" })?,
         })
     }
-}
-
-fn decode<const N: usize>(part: &'static str, text: &str) -> Result<[u8; N], AccessTokenError> {
-    let decoded = BASE64URL_NOPAD.decode(text.as_bytes()).ok();
-    decoded.and_then(|bytes| bytes.try_into().ok()).ok_or(AccessTokenError::Damaged { part })
 }
 
 impl fmt::Display for AccessToken {
@@ -142,10 +137,10 @@ impl ApiTls {
     }
 
     /// Performs the server's side of a handshake.
-    pub async fn accept<S>(&self, stream: S) -> io::Result<server::TlsStream<S>>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> io::Result<server::TlsStream<S>> {
         self.acceptor.accept(stream).await
     }
 }
@@ -174,23 +169,19 @@ pub enum ApiClientError {
 }
 
 /// Performs the client's side of a handshake, and accepts only the pinned key.
-pub async fn api_client<S>(pin: KeyPin, stream: S) -> Result<client::TlsStream<S>, ApiClientError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+pub async fn api_client<S: AsyncRead + AsyncWrite + Unpin>(
+    pin: KeyPin,
+    stream: S,
+) -> Result<client::TlsStream<S>, ApiClientError> {
     let config = builder_of_clients()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedKey(pin)))
         .with_no_client_auth();
     let name = ServerName::try_from(SERVER_NAME);
     let name = name.map_err(|error| ApiClientError::Handshake(io::Error::other(error)))?;
-    connector(config).connect(name, stream).await.map_err(|error| {
-        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-        if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) {
-            ApiClientError::WrongKey
-        } else {
-            ApiClientError::Handshake(error)
-        }
+    connector(config).connect(name, stream).await.map_err(|error| match rustls_cause(&error) {
+        Some(rustls::Error::InvalidCertificate(_)) => ApiClientError::WrongKey,
+        _ => ApiClientError::Handshake(error),
     })
 }
 

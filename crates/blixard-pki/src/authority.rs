@@ -15,10 +15,10 @@ use rcgen::{
 };
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 use time::{Duration, OffsetDateTime};
+use x509_parser::parse_x509_certificate;
 
 use crate::credentials::SigningRequest;
-use crate::name::{cluster_domain, node_dns_name};
-use crate::peer::{PeerIdentity, instant};
+use crate::peer::{PeerIdentity, cluster_domain, instant, node_dns_name};
 
 /// Validity of the CA certificate, chosen to exceed the lifetime of the hardware.
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
@@ -46,8 +46,7 @@ pub struct RootError;
 impl Root {
     /// Wraps a DER certificate. Fails if the bytes are not exactly one X.509 certificate.
     pub fn new(der: Vec<u8>) -> Result<Self, RootError> {
-        use x509_parser::prelude::FromDer as _;
-        let (name, not_after) = match x509_parser::prelude::X509Certificate::from_der(&der) {
+        let (name, not_after) = match parse_x509_certificate(&der) {
             Ok(([], parsed)) => {
                 (Sha256Hash::of(parsed.subject().as_raw()), instant(parsed.validity().not_after.timestamp()))
             }
@@ -141,10 +140,8 @@ impl Authority {
     /// Loads a CA that was stored or fetched from another server. Fails if the key is invalid or does not match the
     /// certificate.
     pub fn load(root: Root, key_pem: &str) -> Result<Self, AuthorityError> {
-        use x509_parser::prelude::FromDer as _;
         let key = KeyPair::from_pem(key_pem).map_err(AuthorityError::Key)?;
-        let (_, parsed) =
-            x509_parser::prelude::X509Certificate::from_der(root.der()).map_err(|_| RootError)?;
+        let (_, parsed) = parse_x509_certificate(root.der()).map_err(|_| RootError)?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
             return Err(AuthorityError::Mismatch);
         }
@@ -171,7 +168,7 @@ impl Authority {
         let request = CertificateSigningRequestDer::from(request.0.as_slice());
         let request = CertificateSigningRequestParams::from_der(&request).map_err(IssueError::Request)?;
         let name = node_dns_name(subject.node, subject.cluster);
-        let mut parameters = CertificateParams::new(vec![name.clone()]).map_err(IssueError::Sign)?;
+        let mut parameters = CertificateParams::new(vec![name]).map_err(IssueError::Sign)?;
         parameters.distinguished_name = common_name(&format!("node-{}", subject.node));
         if subject.server {
             parameters.distinguished_name.push(DnType::OrganizationalUnitName, SERVERS);

@@ -15,7 +15,6 @@ mod authority;
 mod cluster_key;
 mod credentials;
 mod files;
-mod name;
 mod peer;
 mod recovery;
 mod tls;
@@ -30,8 +29,7 @@ pub use authority::{Authority, AuthorityError, IssueError, Root, RootError, Subj
 pub use cluster_key::{ClusterKey, ClusterKeyError, SshHostKey};
 pub use credentials::{Credentials, CredentialsError, NodeKey, SigningRequest};
 pub use files::{FileError, KeyFiles};
-pub use name::node_dns_name;
-pub use peer::{PeerCertificateError, PeerIdentity};
+pub use peer::{PeerCertificateError, PeerIdentity, node_dns_name};
 pub use recovery::RecoveryNotice;
 pub use tls::{
     HandshakeError, JoinRefusal, JoiningError, MutualTls, PeerGate, PeerRefusal, TlsSetupError,

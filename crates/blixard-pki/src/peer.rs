@@ -7,7 +7,6 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::SERVERS;
-use crate::name::parse_node_dns_name;
 
 /// A node's identity according to its certificate. Trust it only after the chain has been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,4 +69,23 @@ fn serial(raw: &[u8]) -> Option<CertificateSerial> {
 
 pub(crate) fn instant(seconds: i64) -> UnixMillis {
     UnixMillis(u64::try_from(seconds).unwrap_or_default().saturating_mul(1000))
+}
+
+/// The domain that contains a cluster's node names.
+pub(crate) fn cluster_domain(cluster: ClusterId) -> String {
+    format!("{cluster}.blixard")
+}
+
+/// The DNS name that a node's certificate carries: `node-<id>.<cluster id>.blixard`. A client verifies this name instead
+/// of the address, so a node's address may change.
+pub fn node_dns_name(node: NodeId, cluster: ClusterId) -> String {
+    format!("node-{node}.{}", cluster_domain(cluster))
+}
+
+/// Parses a node's DNS name.
+pub(crate) fn parse_node_dns_name(name: &str) -> Option<(NodeId, ClusterId)> {
+    let (node, rest) = name.strip_prefix("node-")?.split_once('.')?;
+    let parsed = (NodeId(node.parse().ok()?), rest.strip_suffix(".blixard")?.parse().ok()?);
+    // Accept only the canonical DNS name, whose node ID has no leading zeros or sign.
+    (node_dns_name(parsed.0, parsed.1) == name).then_some(parsed)
 }

@@ -56,6 +56,11 @@ fn node(authority: &Authority, id: u64) -> MutualTls {
     with_gate(authority, id, Arc::default())
 }
 
+/// A node that trusts `authority`, whoever has issued its certificate.
+fn presenting(authority: &Authority, credentials: &Credentials) -> MutualTls {
+    MutualTls::new(authority.root(), credentials, Arc::new(Gate::default())).unwrap()
+}
+
 fn with_gate(authority: &Authority, id: u64, gate: Arc<Gate>) -> MutualTls {
     let credentials = credentials(authority, subject(id, CLUSTER), now());
     MutualTls::new(authority.root(), &credentials, gate).unwrap()
@@ -87,23 +92,14 @@ async fn handshake(
 }
 
 fn text(error: &HandshakeError) -> String {
-    if error.is_unknown_issuer() {
-        return "unknown issuer".to_owned();
-    }
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(error) = cause {
-        text += &format!(": {error}");
-        cause = error.source();
-    }
-    text
+    if error.is_unknown_issuer() { "unknown issuer".to_owned() } else { blixard_model::chain(error) }
 }
 
 #[tokio::test]
 async fn nodes_of_one_cluster_authenticate_each_other() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
-    let (one, two) = (node(&authority, 1), node(&authority, 2));
-    let peer = handshake(&one, &two, 2).await.unwrap().unwrap();
+    let (first, second) = (node(&authority, 1), node(&authority, 2));
+    let peer = handshake(&first, &second, 2).await.unwrap().unwrap();
     assert_eq!((peer.node, peer.cluster, peer.serial), (NodeId(1), CLUSTER, CertificateSerial(201)));
     let left = peer.not_after.since(now());
     assert!((364 * DAY_MS..=365 * DAY_MS).contains(&left), "{left}");
@@ -123,46 +119,38 @@ async fn both_sides_reject_foreign_ca() {
     assert!(error.contains("unknown issuer") || error.contains("BadSignature"), "{error}");
     let (near, far) = duplex(64 << 10);
     let trusting = node(&ours, 1);
-    let (accepted, ()) = tokio::join!(trusting.accept(far), async {
-        // This client trusts our CA, so that its own checks do not end the handshake first.
-        joining_with(&theirs, &ours, near).await;
-    });
+    // This client trusts our CA, so that its own checks do not end the handshake first.
+    let client = presenting(&ours, &credentials(&theirs, subject(1, CLUSTER), now()));
+    let (accepted, _) = tokio::join!(trusting.accept(far), client.connect(near, NodeId(1)));
     assert!(accepted.is_err(), "a certificate of another CA was accepted");
-}
-
-/// Connects as a client that trusts `trusted` and presents a certificate issued by `issuer`.
-async fn joining_with(issuer: &Authority, trusted: &Authority, stream: tokio::io::DuplexStream) {
-    let shown = credentials(issuer, subject(1, CLUSTER), now());
-    let tls = MutualTls::new(trusted.root(), &shown, Arc::new(Gate::default())).unwrap();
-    let _ = tls.connect(stream, NodeId(1)).await;
 }
 
 #[tokio::test]
 async fn removed_node_is_rejected_as_revoked() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let gate = Arc::new(Gate::default());
-    let (one, two) = (node(&authority, 1), with_gate(&authority, 2, Arc::clone(&gate)));
-    handshake(&one, &two, 2).await.unwrap();
+    let (first, second) = (node(&authority, 1), with_gate(&authority, 2, Arc::clone(&gate)));
+    handshake(&first, &second, 2).await.unwrap();
     // An earlier session must not be resumed past the gate.
     gate.0.lock().insert(CertificateSerial(201));
-    let error = handshake(&one, &two, 2).await.unwrap_err();
+    let error = handshake(&first, &second, 2).await.unwrap_err();
     assert!(error.contains("CertificateRevoked"), "{error}");
-    let error = handshake(&two, &one, 1).await.unwrap_err();
+    let error = handshake(&second, &first, 1).await.unwrap_err();
     assert!(error.starts_with("client:") && error.contains("Revoked"), "{error}");
     // The rejected side can distinguish this from a lost connection.
     let (near, far) = duplex(64 << 10);
     let ask = async {
-        let mut stream = one.connect(near, NodeId(2)).await.unwrap();
+        let mut stream = first.connect(near, NodeId(2)).await.unwrap();
         stream.read_exact(&mut [0; 4]).await.unwrap_err()
     };
-    let (refused, _) = tokio::join!(ask, two.accept(far));
+    let (refused, _) = tokio::join!(ask, second.accept(far));
     assert!(crate::is_certificate_revoked(&refused), "{refused:?}");
 }
 
 #[tokio::test]
 async fn expired_or_foreign_cluster_certificate_is_rejected() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
-    let two = node(&authority, 2);
+    let second = node(&authority, 2);
     let old = UnixMillis(now().0 - 366 * DAY_MS);
     // Node 10 is not a known member.
     let expired = credentials(&authority, subject(10, CLUSTER), old);
@@ -171,7 +159,7 @@ async fn expired_or_foreign_cluster_certificate_is_rejected() {
         let (near, far) = duplex(64 << 10);
         let presenter = node(&authority, 1);
         presenter.replace(&wrong);
-        let (accepted, _) = tokio::join!(two.accept(far), presenter.connect(near, NodeId(2)));
+        let (accepted, _) = tokio::join!(second.accept(far), presenter.connect(near, NodeId(2)));
         assert!(accepted.is_err(), "{wrong:?} was accepted");
     }
 }
@@ -179,10 +167,10 @@ async fn expired_or_foreign_cluster_certificate_is_rejected() {
 #[tokio::test]
 async fn renewed_certificate_is_used_for_next_handshake() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
-    let (one, two) = (node(&authority, 1), node(&authority, 2));
+    let (first, second) = (node(&authority, 1), node(&authority, 2));
     let renewed = Subject { serial: CertificateSerial(u64::MAX), ..subject(1, CLUSTER) };
-    one.replace(&credentials(&authority, renewed, now()));
-    assert_eq!(handshake(&one, &two, 2).await.unwrap().unwrap().serial, CertificateSerial(u64::MAX));
+    first.replace(&credentials(&authority, renewed, now()));
+    assert_eq!(handshake(&first, &second, 2).await.unwrap().unwrap().serial, CertificateSerial(u64::MAX));
 }
 
 #[tokio::test]
@@ -259,8 +247,8 @@ fn key_files_are_private_and_round_trip() {
 
 #[test]
 fn mismatched_ca_key_is_rejected() {
-    let [one, two] = [(), ()].map(|()| Authority::create(CLUSTER, now()).unwrap());
-    let mixed = Authority::load(one.root().clone(), &two.key_pem());
+    let [first, second] = [(), ()].map(|()| Authority::create(CLUSTER, now()).unwrap());
+    let mixed = Authority::load(first.root().clone(), &second.key_pem());
     assert_matches!(mixed, Err(AuthorityError::Mismatch));
 }
 
@@ -295,10 +283,10 @@ fn token_round_trips_and_debug_hides_secret() {
 #[test]
 fn node_name_has_one_canonical_form() {
     let name = node_dns_name(NodeId(12), CLUSTER);
-    assert_eq!(crate::name::parse_node_dns_name(&name), Some((NodeId(12), CLUSTER)));
+    assert_eq!(crate::peer::parse_node_dns_name(&name), Some((NodeId(12), CLUSTER)));
     for wrong in ["node-012", "node-+12", "node-", "nod-12"] {
         let name = name.replace("node-12", wrong);
-        assert_eq!(crate::name::parse_node_dns_name(&name), None, "{name}");
+        assert_eq!(crate::peer::parse_node_dns_name(&name), None, "{name}");
     }
 }
 
@@ -310,32 +298,29 @@ async fn expired_certificate_is_accepted_only_from_members() {
         let credentials = credentials(authority, subject(id, CLUSTER), long_ago);
         MutualTls::new(authority.root(), &credentials, gate).unwrap()
     };
-    let (one, two) = (old(&authority, 1, Arc::default()), old(&authority, 2, Arc::default()));
+    let (first, second) = (old(&authority, 1, Arc::default()), old(&authority, 2, Arc::default()));
     // The whole cluster was offline.
-    let peer = handshake(&one, &two, 2).await.unwrap().unwrap();
+    let peer = handshake(&first, &second, 2).await.unwrap().unwrap();
     assert!(peer.not_after < now());
     // Unknown nodes are rejected by both sides, and so are removed ones.
     let unknown = old(&authority, 10, Arc::default());
-    let error = handshake(&unknown, &two, 2).await.unwrap_err();
+    let error = handshake(&unknown, &second, 2).await.unwrap_err();
     assert!(error.contains("xpired"), "{error}");
-    let error = handshake(&two, &unknown, 10).await.unwrap_err();
+    let error = handshake(&second, &unknown, 10).await.unwrap_err();
     assert!(error.starts_with("client:") && error.contains("xpired"), "{error}");
     let knowing = Arc::new(Gate(Mutex::new([CertificateSerial(201)].into())));
-    assert!(handshake(&one, &old(&authority, 2, knowing), 2).await.is_err(), "the node was removed");
+    assert!(handshake(&first, &old(&authority, 2, knowing), 2).await.is_err(), "the node was removed");
     // Only the validity period is waived.
     let other = Authority::create(CLUSTER, long_ago).unwrap();
-    assert!(handshake(&old(&other, 1, Arc::default()), &two, 2).await.is_err(), "another CA");
-    assert!(handshake(&one, &two, 3).await.is_err(), "another node");
+    assert!(handshake(&old(&other, 1, Arc::default()), &second, 2).await.is_err(), "another CA");
+    assert!(handshake(&first, &second, 3).await.is_err(), "another node");
 }
 
 #[tokio::test]
 async fn premature_certificate_is_accepted_only_from_members() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let ahead = UnixMillis(now().0 + 400 * DAY_MS);
-    let early = |id: u64| {
-        let credentials = credentials(&authority, subject(id, CLUSTER), ahead);
-        MutualTls::new(authority.root(), &credentials, Arc::new(Gate::default())).unwrap()
-    };
+    let early = |id: u64| presenting(&authority, &credentials(&authority, subject(id, CLUSTER), ahead));
     let (member, unknown, other) = (early(1), early(10), node(&authority, 2));
     let peer = handshake(&member, &other, 2).await.unwrap().unwrap();
     assert!(peer.not_before > now());

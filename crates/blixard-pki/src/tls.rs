@@ -20,15 +20,14 @@ use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use crate::authority::Root;
 use crate::credentials::Credentials;
-use crate::name::node_dns_name;
-use crate::peer::PeerIdentity;
+use crate::peer::{PeerIdentity, node_dns_name};
 use crate::token::KeyPin;
 
 /// The protocol that TLS connections negotiate with ALPN: HTTP/2.
@@ -93,15 +92,17 @@ impl HandshakeError {
     /// Whether the peer's certificate comes from a CA that this node does not trust.
     pub fn is_unknown_issuer(&self) -> bool {
         let Self::Failed(error) = self else { return false };
-        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-        matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+        matches!(
+            rustls_cause(error),
+            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))
+        )
     }
 }
 
 /// A node's TLS client and server.
 #[derive(Clone)]
 pub struct MutualTls {
-    shown: Arc<CurrentCertificate>,
+    presented: Arc<CurrentCertificate>,
     checks: verify::Checks,
     trust: Arc<watch::Sender<Trust>>,
 }
@@ -116,18 +117,18 @@ struct Trust {
 impl Trust {
     fn new(
         roots: Vec<Root>,
-        shown: &Arc<CurrentCertificate>,
+        presented: &Arc<CurrentCertificate>,
         checks: &verify::Checks,
     ) -> Result<Self, TlsSetupError> {
         let client = builder_of_clients()?
             .dangerous()
             .with_custom_certificate_verifier(verify::servers(&roots, checks.clone())?)
-            .with_client_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesClientCert>);
+            .with_client_cert_resolver(Arc::clone(presented) as Arc<dyn ResolvesClientCert>);
         let server = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_protocol_versions(&[&TLS13])
             .map_err(TlsSetupError::Settings)?
             .with_client_cert_verifier(verify::clients(&roots, checks.clone())?)
-            .with_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesServerCert>);
+            .with_cert_resolver(Arc::clone(presented) as Arc<dyn ResolvesServerCert>);
         Ok(Self { roots, server: acceptor(server), client: connector(client) })
     }
 }
@@ -140,15 +141,15 @@ impl MutualTls {
         gate: Arc<dyn PeerGate>,
     ) -> Result<Self, TlsSetupError> {
         let cluster = credentials.identity().cluster;
-        let shown = Arc::new(CurrentCertificate(RwLock::new(Arc::clone(&credentials.certified))));
+        let presented = Arc::new(CurrentCertificate(RwLock::new(Arc::clone(&credentials.certified))));
         let checks = verify::Checks { cluster, gate };
-        let trust = Arc::new(watch::Sender::new(Trust::new(vec![root.clone()], &shown, &checks)?));
-        Ok(Self { shown, checks, trust })
+        let trust = Arc::new(watch::Sender::new(Trust::new(vec![root.clone()], &presented, &checks)?));
+        Ok(Self { presented, checks, trust })
     }
 
     /// Trusts exactly these CAs from now on. Fails if there is no CA certificate, or one is invalid.
     pub fn set_roots(&self, roots: Vec<Root>) -> Result<(), TlsSetupError> {
-        self.trust.send_replace(Trust::new(roots, &self.shown, &self.checks)?);
+        self.trust.send_replace(Trust::new(roots, &self.presented, &self.checks)?);
         Ok(())
     }
 
@@ -165,30 +166,27 @@ impl MutualTls {
 
     /// Uses this certificate for all later TLS handshakes.
     pub fn replace(&self, credentials: &Credentials) {
-        let fresh = Arc::clone(&credentials.certified);
-        *self.shown.0.write() = fresh;
+        *self.presented.0.write() = Arc::clone(&credentials.certified);
     }
 
     /// Accepts a connection. A peer without a certificate has no identity, and may only join.
-    pub async fn accept<S>(
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
-    ) -> Result<(server::TlsStream<S>, Option<PeerIdentity>), HandshakeError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    ) -> Result<(server::TlsStream<S>, Option<PeerIdentity>), HandshakeError> {
         let server = self.trust.borrow().server.clone();
         let stream = server.accept(stream).await.map_err(HandshakeError::Failed)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let peer = shown.map(PeerIdentity::of).transpose().map_err(HandshakeError::Certificate)?;
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let peer = presented.map(PeerIdentity::of).transpose().map_err(HandshakeError::Certificate)?;
         Ok((stream, peer))
     }
 
     /// Connects to `node` and verifies its identity. Fails if another node responds, or the peer rejects this node.
-    pub async fn connect<S>(&self, stream: S, node: NodeId) -> Result<client::TlsStream<S>, HandshakeError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+        node: NodeId,
+    ) -> Result<client::TlsStream<S>, HandshakeError> {
         let name = ServerName::try_from(node_dns_name(node, self.checks.cluster));
         let name = name.map_err(|_| HandshakeError::Name(node))?;
         let client = self.trust.borrow().client.clone();
@@ -209,40 +207,32 @@ impl fmt::Debug for MutualTls {
 
 /// Whether a connection error means that the peer considers this node's certificate revoked.
 pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked)))
+    matches!(rustls_cause(error), Some(rustls::Error::AlertReceived(AlertDescription::CertificateRevoked)))
 }
 
 /// Connects without a client certificate, for a joining machine that has only a token. Accepts a server of the CA with
 /// this fingerprint, if the hash of its public key is in `pins`. Tokens from older servers have no pins, and accept any
 /// server.
-pub async fn joining_client<S>(
+pub async fn joining_client<S: AsyncRead + AsyncWrite + Unpin>(
     fingerprint: Sha256Hash,
     pins: &[KeyPin],
     stream: S,
-) -> Result<client::TlsStream<S>, JoiningError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    anonymous_client(Arc::new(verify::TokenServer::new(fingerprint, pins)), stream).await
+) -> Result<client::TlsStream<S>, JoiningError> {
+    anonymous_client(Arc::new(verify::TokenServer { fingerprint, pins: pins.to_vec() }), stream).await
 }
 
 /// Connects to any machine, without a client certificate. The request must have no secret, and the response must
 /// authenticate itself, as a [`RecoveryNotice`](crate::RecoveryNotice) does.
-pub async fn unverified_client<S>(stream: S) -> Result<client::TlsStream<S>, JoiningError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+pub async fn unverified_client<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+) -> Result<client::TlsStream<S>, JoiningError> {
     anonymous_client(Arc::new(verify::AnyServer), stream).await
 }
 
-async fn anonymous_client<S>(
+async fn anonymous_client<S: AsyncRead + AsyncWrite + Unpin>(
     verifier: Arc<dyn ServerCertVerifier>,
     stream: S,
-) -> Result<client::TlsStream<S>, JoiningError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
+) -> Result<client::TlsStream<S>, JoiningError> {
     let client =
         builder_of_clients()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     // rustls requires a server name, but no verifier reads it.
@@ -252,12 +242,14 @@ where
 }
 
 fn join_refusal(error: &std::io::Error) -> Option<JoinRefusal> {
-    let rustls::Error::InvalidCertificate(rustls::CertificateError::Other(other)) =
-        error.get_ref()?.downcast_ref()?
-    else {
-        return None;
-    };
-    other.0.downcast_ref().cloned()
+    match rustls_cause(error)? {
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref().cloned(),
+        _ => None,
+    }
+}
+
+pub(crate) fn rustls_cause(error: &std::io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 /// Why a joining machine cannot connect to a server.
@@ -295,21 +287,15 @@ pub(crate) fn acceptor(mut config: ServerConfig) -> TlsAcceptor {
 #[derive(Debug)]
 struct CurrentCertificate(RwLock<Arc<CertifiedKey>>);
 
-impl CurrentCertificate {
-    fn now(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.0.read())
-    }
-}
-
 impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.now())
+        Some(Arc::clone(&self.0.read()))
     }
 }
 
 impl ResolvesClientCert for CurrentCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.now())
+        Some(Arc::clone(&self.0.read()))
     }
 
     fn has_certs(&self) -> bool {

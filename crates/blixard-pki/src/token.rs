@@ -104,8 +104,9 @@ impl FromStr for JoinToken {
             addresses.split(',').partition(|address| address.ends_with(KeyPin::SUFFIX));
         let addresses = addresses.into_iter().map(str::parse).collect::<Result<_, _>>()?;
         let pins = pins.into_iter().map(KeyPin::parse).collect::<Result<_, _>>()?;
-        let secret = TokenSecret(bytes("secret", secret)?);
-        Ok(Self { secret, fingerprint: Sha256Hash(bytes("fingerprint", fingerprint)?), addresses, pins })
+        let secret = decode(secret).map(TokenSecret).ok_or(JoinTokenError::Damaged { part: "secret" })?;
+        let fingerprint = decode(fingerprint).ok_or(JoinTokenError::Damaged { part: "fingerprint" })?;
+        Ok(Self { secret, fingerprint: Sha256Hash(fingerprint), addresses, pins })
     }
 }
 
@@ -114,21 +115,17 @@ pub(crate) fn trimmed(text: &str) -> &str {
     text.trim_matches(|edge: char| edge.is_whitespace() || ['\u{feff}', '"', '\''].contains(&edge))
 }
 
-fn bytes(part: &'static str, text: &str) -> Result<[u8; 32], JoinTokenError> {
-    let decoded = BASE64URL_NOPAD.decode(text.as_bytes()).ok();
-    decoded.and_then(|bytes| bytes.try_into().ok()).ok_or(JoinTokenError::Damaged { part })
+/// Decodes base64url without padding. Returns `None` unless it has exactly `N` bytes.
+pub(crate) fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
+    BASE64URL_NOPAD.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pins = self.pins.iter().map(KeyPin::to_string);
         let addresses: Vec<_> = self.addresses.iter().map(NodeAddress::to_string).chain(pins).collect();
-        write!(
-            out,
-            "{PREFIX}.{}.{}.{}",
-            BASE64URL_NOPAD.encode(&self.secret.0),
-            BASE64URL_NOPAD.encode(&self.fingerprint.0),
-            addresses.join(",")
-        )
+        let secret = BASE64URL_NOPAD.encode(&self.secret.0);
+        let fingerprint = BASE64URL_NOPAD.encode(&self.fingerprint.0);
+        write!(out, "{PREFIX}.{secret}.{fingerprint}.{}", addresses.join(","))
     }
 }

@@ -19,6 +19,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::api::P256Key;
 use crate::files::pem;
+use crate::peer::instant;
 use crate::tls::crypto_provider;
 use crate::{ClusterKey, ClusterKeyError};
 
@@ -146,20 +147,16 @@ impl WebCertificate {
         };
         let mut rest: Vec<_> = parsed.iter().map(|(_, certificate)| certificate).collect();
         let leaf = rest.remove(chain.iter().position(has_key).ok_or(Error::OtherKey)?);
-        let names = leaf
-            .subject_alternative_name()
-            .ok()
-            .flatten()
-            .into_iter()
-            .flat_map(|names| &names.value.general_names);
+        let extension = leaf.subject_alternative_name().ok().flatten();
+        let names = extension.into_iter().flat_map(|names| &names.value.general_names);
         let mut names = names.filter_map(|entry| {
             if let GeneralName::DNSName(dns_name) = entry { dns_name.parse().ok() } else { None }
         });
         if !names.any(|domain: Domain| domain == *name || domain == name.wildcard()) {
             return Err(Error::OtherName(name.clone()));
         }
-        let [not_before, not_after] = [leaf.validity().not_before, leaf.validity().not_after]
-            .map(|time| UnixMillis(u64::try_from(time.timestamp()).unwrap_or_default().saturating_mul(1000)));
+        let [not_before, not_after] =
+            [leaf.validity().not_before, leaf.validity().not_after].map(|time| instant(time.timestamp()));
         let chain =
             in_order(leaf, rest).map(|certificate| pem("CERTIFICATE", certificate.as_raw())).collect();
         Ok(Self { id: Sha256Hash::of(given.as_bytes()), chain, key: key_pem(&key), not_before, not_after })

@@ -137,7 +137,8 @@ mod tests {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let connect = crate::tls::connector(config).connect(SERVER_NAME.try_into().unwrap(), ours);
         let stream = tokio::join!(connect, server.accept(theirs)).0.unwrap();
-        trusted.iter().position(|one| Some(one) == stream.get_ref().1.peer_certificates().unwrap().first())
+        let presented = stream.get_ref().1.peer_certificates().unwrap().first();
+        trusted.iter().position(|certificate| Some(certificate) == presented)
     }
 
     #[tokio::test]

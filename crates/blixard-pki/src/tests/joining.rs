@@ -6,7 +6,7 @@ use super::*;
 
 /// Connects as a joining machine to a node that presents `shown`.
 async fn join(authority: &Authority, shown: &Credentials, pins: &[KeyPin]) -> Result<(), String> {
-    let peer = MutualTls::new(authority.root(), shown, Arc::new(Gate::default())).unwrap();
+    let peer = presenting(authority, shown);
     let (near, far) = duplex(64 << 10);
     let (_, joined) =
         tokio::join!(peer.accept(far), joining_client(authority.root().fingerprint(), pins, near));

@@ -21,8 +21,7 @@ fn trusting(tls: MutualTls, authorities: &[&Authority]) -> MutualTls {
 async fn certificate_forged_with_old_ca_is_refused_after_rotation() {
     let [old, new] = authorities();
     let forged = Subject { serial: CertificateSerial(u64::MAX), ..subject(1, CLUSTER) };
-    let forged = MutualTls::new(old.root(), &credentials(&old, forged, now()), Arc::new(Gate::default()));
-    let forged = trusting(forged.unwrap(), &[&old, &new]);
+    let forged = trusting(presenting(&old, &credentials(&old, forged, now())), &[&old, &new]);
     let member = trusting(node(&new, 2), &[&old, &new]);
     let admitted = handshake(&forged, &member, 2).await.unwrap().unwrap();
     assert!(old.root().has_issued(&admitted) && !new.root().has_issued(&admitted));
@@ -56,7 +55,7 @@ async fn old_ca_cannot_pose_as_new_through_intermediate() {
     let shown = credentials(&intermediate, subject(1, CLUSTER), now());
     assert!(new.root().has_issued(&shown.identity()));
 
-    let forged = MutualTls::new(new.root(), &shown, Arc::new(Gate::default())).unwrap();
+    let forged = presenting(&new, &shown);
     handshake(&forged, &trusting(node(&new, 2), &[&old, &new]), 2).await.unwrap_err();
 }
 

@@ -22,8 +22,7 @@ use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertSto
 use super::signatures::verifies_signatures;
 use super::{JoinRefusal, PeerGate, PeerRefusal, TlsSetupError};
 use crate::authority::Root;
-use crate::name::node_dns_name;
-use crate::peer::PeerIdentity;
+use crate::peer::{PeerIdentity, node_dns_name};
 use crate::tls::crypto_provider;
 use crate::token::KeyPin;
 
@@ -168,14 +167,8 @@ impl ServerCertVerifier for Servers {
 /// Accepts the servers that a join token names. The peer must include the CA certificate in its chain.
 #[derive(Debug)]
 pub(super) struct TokenServer {
-    fingerprint: Sha256Hash,
-    pins: Vec<KeyPin>,
-}
-
-impl TokenServer {
-    pub(super) fn new(fingerprint: Sha256Hash, pins: &[KeyPin]) -> Self {
-        Self { fingerprint, pins: pins.to_vec() }
-    }
+    pub(super) fingerprint: Sha256Hash,
+    pub(super) pins: Vec<KeyPin>,
 }
 
 impl ServerCertVerifier for TokenServer {

@@ -67,12 +67,8 @@ fn valid_leaf<'a>(
         _ => Ok(()),
     };
     check_dates(&leaf)?;
-    if leaf
-        .extended_key_usage()
-        .ok()
-        .flatten()
-        .is_some_and(|usage| !usage.value.server_auth && !usage.value.any)
-    {
+    let usage = leaf.extended_key_usage().ok().flatten();
+    if usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any) {
         return Err(Error::Purpose);
     }
     if [OID_PKCS1_SHA1WITHRSA, OID_PKCS1_MD5WITHRSAENC].contains(&leaf.signature_algorithm.algorithm)
