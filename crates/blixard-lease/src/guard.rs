@@ -116,12 +116,10 @@ pub(crate) fn run(
 ) -> Result<ExitCode, GuardError> {
     may_start(status, start)?;
     let activation = std::env::var_os(ENV_RESERVED).map(PathBuf::from);
-    let environment = [INCOMING].into_iter().filter(|_| is_reserved(activation.as_deref(), start.epoch));
-    let switched = std::env::var_os(ENV_SWITCH_RECORD)
-        .map(|record| switched_program(record.into()))
-        .transpose()?
-        .flatten();
-    let status = runner::run(switched.as_deref().unwrap_or(program), rest, &environment.collect::<Vec<_>>())?;
+    let environment = is_reserved(activation.as_deref(), start.epoch).then_some(INCOMING);
+    let switched =
+        std::env::var_os(ENV_SWITCH_RECORD).map_or(Ok(None), |record| switched_program(record.into()))?;
+    let status = runner::run(switched.as_deref().unwrap_or(program), rest, environment.as_slice())?;
     Ok(if status == ExitCode::SUCCESS && is_stopping(start.mark) { EXIT_STOPPED.into() } else { status })
 }
 

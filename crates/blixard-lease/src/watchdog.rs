@@ -171,12 +171,12 @@ impl<'a> Watchdog<'a> {
                         format!("STATUS=the lease is held, but the status file cannot be updated: {error}");
                     try_notify(self.paths.systemd, &status);
                 }
-                published => {
-                    published?;
-                }
+                published => published?,
             }
         }
-        if let Some(number) = daemon.filter(|_| daemon != self.daemon) {
+        if daemon != self.daemon
+            && let Some(number) = daemon
+        {
             self.daemon = daemon;
             // Without this confirmation, the leader only keeps waiting for the earlier deadline.
             let _ = fs::write(self.paths.daemon, format!("{number}\n"));

@@ -62,8 +62,8 @@ pub(crate) fn serve(program: &str, words: &[&str], on_ready: impl FnOnce()) -> R
     let (shares, []) = words.as_chunks() else { return Err(ServeError::Usage) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     on_ready();
-    // The systemd unit of a writable share has no `RestrictSUIDSGID=` (blixard-linux/src/systemd/files.rs), so virtiofsd
-    // needs this program's own seccomp filters.
+    // The systemd unit of a writable share has no `RestrictSUIDSGID=` (blixard-linux/src/systemd/virtiofs_unit.rs),
+    // so virtiofsd needs this program's own seccomp filters.
     let run: Run = if served.iter().any(|share| share.writable) { run_sandboxed } else { run_directly };
     let (failed, failure) = mpsc::channel();
     for share in served {

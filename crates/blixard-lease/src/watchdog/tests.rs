@@ -26,6 +26,10 @@ impl Fixture {
         self.dir.path().join(name)
     }
 
+    fn published_deadline(&self) -> Until {
+        fs::read_to_string(self.path("status")).unwrap().parse::<WatchdogStatus>().unwrap().until
+    }
+
     /// Runs the watchdog while another thread sends these deadlines.
     fn hold(&self, orders: &[Until]) -> Result<Lapsed, HoldError> {
         let (socket, status, fenced) = (self.path("socket"), self.path("status"), self.path("fenced"));
@@ -64,8 +68,7 @@ fn kill_happens_at_deadline_and_not_before() {
     fixture.hold(&[Until::At(1), Until::At(deadline)]).unwrap();
     assert!(now_ms() >= deadline);
     assert_eq!(fs::read_to_string(fixture.path("fenced/cgroup.kill")).unwrap(), "1");
-    let status: WatchdogStatus = fs::read_to_string(fixture.path("status")).unwrap().parse().unwrap();
-    assert_eq!(status.until, Until::At(deadline));
+    assert_eq!(fixture.published_deadline(), Until::At(deadline));
 }
 
 #[test]
@@ -90,8 +93,7 @@ fn later_daemon_shortens_lease_and_is_confirmed() {
     });
     fixture.hold(&[]).unwrap();
     daemons.join().unwrap();
-    let status: WatchdogStatus = fs::read_to_string(fixture.path("status")).unwrap().parse().unwrap();
-    assert_eq!(status.until, Until::At(deadline));
+    assert_eq!(fixture.published_deadline(), Until::At(deadline));
     assert_eq!(fs::read_to_string(fixture.path("daemon")).unwrap(), "2\n");
 }
 
@@ -122,8 +124,7 @@ fn lease_survives_unwritable_status_file() {
     fixture.hold(&[]).unwrap();
     assert!(now_ms() >= full.join().unwrap());
     assert_eq!(fs::read_to_string(fixture.path("fenced/cgroup.kill")).unwrap(), "1");
-    let status: WatchdogStatus = fs::read_to_string(fixture.path("status")).unwrap().parse().unwrap();
-    assert_eq!(status.until, Until::Endless, "the old status remains");
+    assert_eq!(fixture.published_deadline(), Until::Endless, "the old status remains");
 }
 
 #[test]
@@ -139,8 +140,8 @@ fn ready_is_resent_after_systemd_hang() {
     let fixture = Fixture::with_hanging_systemd();
     let (socket, status) = (fixture.path("socket"), fixture.path("status"));
     let systemd = fixture.systemd.as_ref().unwrap().try_clone().unwrap();
-    let told = std::thread::spawn(move || {
-        let heard = || {
+    let client = std::thread::spawn(move || {
+        let receive_is_ready = || {
             let mut bytes = [0; 64];
             systemd.recv(&mut bytes).map(|length| bytes[..length] == *b"READY=1")
         };
@@ -149,16 +150,16 @@ fn ready_is_resent_after_systemd_hang() {
         }
         systemd.set_nonblocking(true).unwrap();
         let mut ready = false;
-        while let Ok(word) = heard() {
-            ready |= word;
+        while let Ok(is_ready) = receive_is_ready() {
+            ready |= is_ready;
         }
         systemd.set_nonblocking(false).unwrap();
         systemd.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         tell(&socket, Until::At(now_ms() + 3000)).unwrap();
         while !ready {
-            ready = heard().unwrap();
+            ready = receive_is_ready().unwrap();
         }
     });
     fixture.hold(&[]).unwrap();
-    told.join().unwrap();
+    client.join().unwrap();
 }
