@@ -4,7 +4,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use blixard_api::v1::LogsRequest;
-use blixard_core::host::console_tail::{Excerpt, with_lines};
+use blixard_core::host::console_tail::{Excerpt, with_lines, without_excerpt};
 use blixard_core::ports::journal::LogLine;
 use blixard_core::time::UnixMillis;
 use blixard_model::TenantName;
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const LINES_MAX: usize = 4096;
 
 impl Server {
-    /// Leaves the reason as it is if it has no excerpt of this tenant, or if the host does not have the lines.
+    /// Replaces an excerpt of this tenant with its lines, or with nothing if the host does not have them.
     pub(crate) async fn with_console(
         &self,
         hosts: &dyn ConsoleAccess,
@@ -27,10 +27,11 @@ impl Server {
     ) -> String {
         let Some(excerpt) = Excerpt::in_reason(&reason).filter(|excerpt| excerpt.vm.tenant() == tenant)
         else {
-            return reason;
+            return without_excerpt(&reason).to_owned();
         };
         let output = tokio::time::timeout(self.peers.timeout(TIMEOUT), fetch(hosts, &excerpt)).await;
-        with_lines(&reason, &output.ok().flatten().unwrap_or_default()).unwrap_or(reason)
+        let with_lines = with_lines(&reason, &output.ok().flatten().unwrap_or_default());
+        with_lines.unwrap_or_else(|| without_excerpt(&reason).to_owned())
     }
 }
 

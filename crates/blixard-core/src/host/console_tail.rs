@@ -52,6 +52,11 @@ impl fmt::Display for Excerpt {
     }
 }
 
+/// A reason as it is shown without the console's lines. An excerpt means nothing to a reader.
+pub fn without_excerpt(reason: &str) -> &str {
+    if Excerpt::in_reason(reason).is_some() { split_console(reason).0 } else { reason }
+}
+
 /// Puts the last lines of `output` in the place of the reason's excerpt. `None` if there are none.
 pub fn with_lines(reason: &str, output: &[LogLine]) -> Option<String> {
     let lines: Vec<&str> = last_lines(output).into_iter().map(|line| cut(line.text.trim_end())).collect();
@@ -98,7 +103,10 @@ mod tests {
             "it ended; last console output:\nsee `blixard vm logs shop/db` (node 1, 11 to 12)"
         );
         assert_eq!(Excerpt::in_reason(&reason), Some(excerpt));
-        assert_eq!(with_lines(&reason, &output).unwrap(), "it ended; last console output:\npassword\npanic");
+        assert_eq!(without_excerpt(&reason), "it ended");
+        let shown = with_lines(&reason, &output).unwrap();
+        assert_eq!(shown, "it ended; last console output:\npassword\npanic");
+        assert_eq!(without_excerpt(&shown), shown);
     }
 
     #[test]

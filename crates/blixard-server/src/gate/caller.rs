@@ -6,6 +6,7 @@ use std::sync::Arc;
 use blixard_api::hint::with_hint;
 use blixard_core::access::redact::redact;
 use blixard_core::access::state::{Grants, TenantRole};
+use blixard_core::host::console_tail::without_excerpt;
 use blixard_core::model::{ClusterState, Principal};
 use blixard_core::vm::state::exit::split_console;
 use blixard_model::{Sha256Hash, TenantName, VmId};
@@ -138,6 +139,16 @@ impl Caller {
 
     /// Like [`Self::redact`], for a text about a VM of `tenant`. Only those who may read its logs get the console lines.
     pub fn redact_reason(&self, state: &ClusterState, tenant: &TenantName, reason: &str) -> String {
+        self.redact_with_excerpt(state, tenant, without_excerpt(reason))
+    }
+
+    /// Like [`Self::redact_reason`], for a reason whose console lines are fetched next.
+    pub(crate) fn redact_with_excerpt(
+        &self,
+        state: &ClusterState,
+        tenant: &TenantName,
+        reason: &str,
+    ) -> String {
         let reads_console = self.grants().has(tenant, TenantRole::Operator);
         self.redact(state, if reads_console { reason } else { split_console(reason).0 })
     }

@@ -69,7 +69,9 @@ impl VmApi {
         let view = self.server.state.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| status::unknown_vm(id))?;
             let waiting = scheduler::waiting_on(state, id, now);
-            Ok::<_, Status>(redacted(state, caller, id, vm_view(state, id, vm, waiting.as_ref(), Some(now))))
+            let view = vm_view(state, id, vm, waiting.as_ref(), Some(now));
+            let reason = caller.redact_with_excerpt(state, id.tenant(), &view.reason);
+            Ok::<_, Status>(Vm { reason, ..redacted(state, caller, id, view) })
         })?;
         let reason = self.server.with_console(self.hosts.as_ref(), id.tenant(), view.reason).await;
         Ok(Vm { reason, ..view })

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use blixard_api::v1::deploy_event::{Event, Finished};
 use blixard_api::v1::{LogLine, LogsRequest, OperationStatus};
+use blixard_convert::operation_view;
 use blixard_core::model::ClusterState;
 use blixard_core::vm::state::exit::{CONSOLE_TAIL, split_console};
-use blixard_model::{DeploymentId, NodeId, OperationId, VmId};
+use blixard_model::{DeploymentId, NodeId, OperationId, TenantName, VmId};
 use futures_util::TryStreamExt;
 use tonic::Status;
 
 use super::events::{Call, emit, emit_messages};
+use crate::Caller;
 use crate::data::service::{CancelOnDrop, begun, next_progress};
 use crate::deploy::Resolved;
 use crate::roots::BuildsInFlight;
@@ -39,8 +41,10 @@ impl Call {
                 emit(events, Event::Rehearsal(operation)).await;
                 operation = next_progress(server, caller, id, |_| false).await?;
             }
-            operation.reason =
-                server.with_console(resolved.hosts.as_ref(), definition.vm.tenant(), operation.reason).await;
+            let tenant = definition.vm.tenant();
+            if let Some(reason) = server.state.read(|state| stored_reason(state, caller, tenant, id)) {
+                operation.reason = server.with_console(resolved.hosts.as_ref(), tenant, reason).await;
+            }
             // A host attaches the console only to an exit, and `blixard logs` no longer finds the VM.
             if operation.status() == OperationStatus::Failed
                 && split_console(&operation.reason).1.is_none()
@@ -56,6 +60,16 @@ impl Call {
         emit(events, Event::Finished(Finished { good })).await;
         Ok(())
     }
+}
+
+fn stored_reason(
+    state: &ClusterState,
+    caller: &Caller,
+    tenant: &TenantName,
+    id: OperationId,
+) -> Option<String> {
+    let view = operation_view(state, state.data.operation(id)?);
+    Some(caller.redact_with_excerpt(state, tenant, &view.reason))
 }
 
 fn temporary_vm(state: &ClusterState, operation: OperationId) -> Option<(VmId, NodeId)> {
