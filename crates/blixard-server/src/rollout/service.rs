@@ -53,7 +53,9 @@ fn notes(state: &ClusterState, caller: &Caller, number: u64) -> Option<Deploymen
         let step = record.steps.get(&note.vm).or_else(|| record.steps.get(&note.vm.replica(0).ok()?));
         step.is_some_and(|step| step.reverts || step.phase == StepPhase::Skipped)
     };
-    let line = |note: &Note| if is_undone(note) { format!("undone: {note}") } else { note.to_string() };
+    let line = |note: &Note| {
+        if is_undone(note) { format!("undone: {}: {}", note.vm, note.text) } else { note.to_string() }
+    };
     let planned = record.notes.iter().map(|note| (&note.vm, line(note)));
     let notes = planned.chain(kept).chain(remainder.iter().map(|note| (&note.vm, note.to_string())));
     let visible = notes.filter(|(vm, _)| caller.has_role_in(vm.tenant()));

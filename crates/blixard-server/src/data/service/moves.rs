@@ -148,6 +148,9 @@ fn remaining(state: &ClusterState, node: NodeId, now: UnixMillis) -> MoveVolumes
         let mut entry = RemainingVm { vm: id.to_string(), ..RemainingVm::default() };
         let open = state.data.operations.get(id).map(|open| operation_view(state, open));
         match (open.filter(|open| open.kind() == v1::OperationKind::Move), plan.staying.get(id)) {
+            (Some(open), _) if open.to_node == state.name_of(node) => {
+                "it is still arriving".clone_into(&mut entry.reason);
+            }
             (Some(open), _) => entry.operation = Some(open),
             (None, _) if !residents.contains(id) => {
                 "it has left, but is not healthy yet".clone_into(&mut entry.reason);
