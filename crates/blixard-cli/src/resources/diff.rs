@@ -3,7 +3,7 @@
 use blixard_api::v1;
 use blixard_api::view::{Label as _, count, one_line, size};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::output::json;
 
@@ -82,10 +82,16 @@ impl Changes {
 /// Writes an object as the attribute set that a flake would have. Plain values and their lists stay JSON.
 fn readable(value: &Value) -> String {
     let Value::Object(object) = value else { return value.to_string() };
-    let attributes = object.iter().filter(|(_, value)| !value.is_null());
+    let attributes = object.iter().filter(|(_, value)| !is_unset(value));
     let attributes: Vec<_> =
         attributes.map(|(name, value)| format!("{name} = {};", readable(value))).collect();
     format!("{{ {} }}", attributes.join(" "))
+}
+
+/// A section of zeros would mislead: a `keep` without a rule keeps every backup.
+fn is_unset(value: &Value) -> bool {
+    let is_zeros = |section: &Map<_, _>| !section.is_empty() && section.values().all(|count| *count == 0);
+    value.is_null() || value.as_object().is_some_and(is_zeros)
 }
 
 impl From<v1::ClosureDiff> for Closure {
@@ -148,4 +154,17 @@ impl Package {
 
 fn growth(before: u64, after: u64) -> String {
     format!("{}{}", if after < before { '-' } else { '+' }, size(after.abs_diff(before)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_without_a_rule_is_not_shown() {
+        let backup =
+            |last: u32| readable(&serde_json::json!({ "keep": { "daily": 0, "last": last }, "to": "nas" }));
+        assert_eq!(backup(0), r#"{ to = "nas"; }"#);
+        assert_eq!(backup(3), r#"{ keep = { daily = 0; last = 3; }; to = "nas"; }"#);
+    }
 }
