@@ -56,7 +56,7 @@ fn node(authority: &Authority, id: u64) -> MutualTls {
     with_gate(authority, id, Arc::default())
 }
 
-/// A node that trusts `authority`, whoever has issued its certificate.
+/// A node that trusts `authority`, even if another one has issued its certificate.
 fn presenting(authority: &Authority, credentials: &Credentials) -> MutualTls {
     MutualTls::new(authority.root(), credentials, Arc::new(Gate::default())).unwrap()
 }

@@ -70,15 +70,15 @@ pub(super) async fn set_pinned(session: &mut Session<'_>, backup: &NamedBackup, 
     let request = request(backup, false);
     let details = if pins { client.pin(request).await } else { client.unpin(request).await }?.into_inner();
     let new_id = some(details.new_id.as_str());
-    let whereabouts = match new_id {
+    let id_hint = match new_id {
         Some(id) => format!("its new ID is {}", short_backup_id(id)),
         None => format!("`blixard backup list {}` shows its new ID", backup.vm),
     };
     let result = match (details.pinned, pins) {
         (true, true) => "was already pinned".to_owned(),
         (false, false) => "was not pinned".to_owned(),
-        (false, true) => format!("is pinned; {whereabouts}"),
-        (true, false) => format!("is no longer pinned; {whereabouts}"),
+        (false, true) => format!("is pinned; {id_hint}"),
+        (true, false) => format!("is no longer pinned; {id_hint}"),
     };
     let mut json = json_of(&details.backup.unwrap_or_default());
     if let Some(keys) = json.as_object_mut() {
