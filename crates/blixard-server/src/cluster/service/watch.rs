@@ -5,6 +5,7 @@ use blixard_api::v1::watch_response::Answer;
 use blixard_api::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
 use blixard_convert::event_view;
 use blixard_core::access::state::TenantRole;
+use blixard_core::host::console_tail::without_excerpt;
 use blixard_core::model::{self, Audience, ClusterState, Compacted};
 use blixard_model::{Incarnation, Revision};
 use tokio::sync::mpsc;
@@ -161,7 +162,7 @@ fn batch<'a>(
 pub(crate) fn visible(state: &ClusterState, caller: &Caller, event: &model::Event) -> Option<Event> {
     let view = event_view(state, event);
     if caller.grants().admin {
-        return Some(view);
+        return Some(Event { detail: without_excerpt(&view.detail).to_owned(), ..view });
     }
     let detail = match event.kind.audience() {
         Audience::Build(number) => {
