@@ -24,6 +24,8 @@ lib.mkMerge [
     systemd.services.reader = lib.recursiveUpdate (oneshot "cat /run/blixard-secrets/token >/dev/null") {
       serviceConfig.User = owner;
     };
+    # The home of a service's user is otherwise kept, and its mount needs a restart.
+    blixard.vm.disposable = [ "/home/alice" ];
     systemd.services.restarted = oneshot "echo ${page} >/run/restarted";
     systemd.tmpfiles.rules = [ "L+ /srv/replaced - - - - ${pkgs.writeText "page" "${page}\n"}" ];
     boot.kernel.sysctl."vm.swappiness" = if isSwitched then 7 else 8;
