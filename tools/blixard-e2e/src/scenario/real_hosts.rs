@@ -63,7 +63,7 @@ struct KvmGuest<'a> {
 
 impl KvmGuest<'_> {
     fn deploy(self) -> anyhow::Result<String> {
-        let script = format!("blixard deploy {FLAKE}#{} 2>&1", self.name);
+        let script = format!("blixard deploy --start-empty {FLAKE}#{} 2>&1", self.name);
         self.client.run_within(Duration::from_mins(8), &["sh", "-c", &script], &[])?.ok()
     }
 
