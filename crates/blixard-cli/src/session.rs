@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::pin::pin;
 use std::time::Duration;
 
 use blixard_api::v1::{self, WhoAmIRequest};
@@ -19,6 +20,9 @@ use crate::terminal::progress::Reporter;
 
 /// Timeout of a call, in addition to any time that the call asks the daemon to wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time within which the daemon normally refuses a call.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
 /// A command that crashes the daemon must not do so forever.
 const REPEATS_MAX: u32 = 2;
@@ -52,6 +56,24 @@ impl Session<'_> {
     /// For a command that now only waits. See [`Channel::survive_restarts`].
     pub(crate) fn survive_restarts(&self) {
         self.channel.survive_restarts(self.poll_interval);
+    }
+
+    /// Sends a call that waits, and prints `announcement` unless the daemon refuses the call at once.
+    pub(crate) async fn announce_wait<T>(
+        &mut self,
+        announcement: Option<String>,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T> {
+        self.survive_restarts();
+        let mut call = pin!(call);
+        let early_response = tokio::time::timeout(REFUSAL_TIME, &mut call).await.ok().transpose()?;
+        if let Some(announcement) = announcement {
+            self.reporter.line(announcement);
+        }
+        match early_response {
+            Some(response) => Ok(response.into_inner()),
+            None => Ok(call.await?.into_inner()),
+        }
     }
 
     /// Runs work that a restart of the daemon cancels, and begins it again after such a restart.

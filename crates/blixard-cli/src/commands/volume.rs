@@ -175,12 +175,10 @@ async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result {
         dry_run,
         life: args.instance,
     };
-    if !wait.is_zero() {
-        let wait = duration(wait);
-        session.reporter.line(format_args!("waiting up to {wait} for the host to remove {}", args.volume));
-    }
-    session.survive_restarts();
-    let response = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
+    let announcement = (!wait.is_zero())
+        .then(|| format!("waiting up to {} for the host to remove {}", duration(wait), args.volume));
+    let mut client = session.volumes();
+    let response = session.announce_wait(announcement, client.delete(waiting_call(request, wait))).await?;
     let gone = response.gone;
     let deletion = Deletion { volume: Volume::from(response.volume.unwrap_or_default()), gone, dry_run };
     let done = gone || args.no_wait || dry_run;

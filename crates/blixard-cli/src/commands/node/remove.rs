@@ -38,13 +38,11 @@ pub(super) async fn run(session: &mut Session<'_>, args: &RemoveArgs) -> Result 
     if let Ok(node) = read_all(session, false).await.and_then(|mut all| take(&mut all.nodes, name)) {
         warn_of_copies(session, &node.node).await;
     }
-    if !args.no_wait {
-        session
-            .reporter
-            .line(format_args!("waiting up to {} for {name} to leave the cluster", duration(wait)));
-    }
-    session.survive_restarts();
-    let response = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
+    let announcement =
+        (!args.no_wait).then(|| format!("waiting up to {} for {name} to leave the cluster", duration(wait)));
+    let mut client = session.cluster();
+    let response =
+        session.announce_wait(announcement, client.remove_node(waiting_call(request, wait))).await?;
     if response.keys_rotated {
         session.reporter.line(format_args!(
             "rotated the keys that {name} had; create a new backup, and replace the values of secrets if its disk is not safe"
