@@ -1,5 +1,7 @@
 //! Parsing of policies, the grants that follow from one, and the description of changes.
 
+use std::collections::BTreeSet;
+
 use blixard_model::NodeId;
 use proptest::prelude::*;
 
@@ -215,5 +217,30 @@ proptest! {
     fn user_names_print_and_sort_like_strings(one in "[a-z0-9._-]{1,32}", other in "[a-z0-9._-]{1,32}") {
         prop_assert_eq!(user(&one).cmp(&user(&other)), one.cmp(&other));
         prop_assert_eq!(user(&one).to_string(), one);
+    }
+}
+
+/// The reference is generated from `modules/cluster`, and the parser lists a section's keys when it meets an unknown one.
+#[test]
+fn nix_options_match_the_keys_of_a_policy() {
+    let reference = include_str!("../../../../../docs/reference/options-cluster.md");
+    let mut sections = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for mut option in reference.lines().filter_map(|line| line.strip_circumfix("## `blixard.", "`")) {
+        while let Some((section, key)) = option.rsplit_once('.') {
+            sections.entry(section).or_default().insert(key);
+            option = section;
+        }
+    }
+    assert!(sections.len() > 20, "{sections:?}");
+    for (section, options) in sections.iter().filter(|(_, options)| !options.contains("<name>")) {
+        let name = if section.contains("certificates") { "example.org" } else { "example" };
+        let keys = section.split('.').skip(1).map(|key| if key == "<name>" { name } else { key });
+        let mut unknown = serde_json::json!({ "unknown": 0 });
+        for key in keys.collect::<Vec<_>>().into_iter().rev() {
+            unknown = serde_json::json!({ key: unknown });
+        }
+        let error = serde_json::from_value::<Policy>(unknown).unwrap_err().to_string();
+        let expected: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
+        assert_eq!(expected, *options, "{section}: {error}");
     }
 }
