@@ -122,7 +122,8 @@ async fn rate_limit_is_respected() {
 
 #[tokio::test]
 async fn cancelled_fetch_stops_importer_and_can_be_repeated() {
-    let manifest = closure(2, 48 * MIB);
+    // For a larger file, each fetch would first ask for blocks, which these peers do not serve.
+    let manifest = closure(2, 7 * MIB);
     let limits = FetchLimits::default();
     let peers = Peers::of(&manifest, 1, limits.window());
     let dir = tempfile::tempdir().unwrap();
