@@ -15,9 +15,9 @@ use crate::tap_guest;
 /// processes one after another, and a shell would take the end of a pipeline for its success.
 const GREEDY: &str = r#"until [ -s grow ]; do sleep 1; done; size=$(cat grow); rm -f grow
     exec perl -e '$held = "x"; $held x= $ARGV[0] << 20; open my $mark, ">", "survived"; sleep' $size"#;
-/// More than the host has.
+/// More than the host has. The restart waits until the stalled host has reconnected, because it reports only the current state.
 const LARGE: &str =
-    "resources = { vcpus = 1; memoryMib = 1900; overheadMib = 16; }; restart.delayMs = 10000;";
+    "resources = { vcpus = 1; memoryMib = 1900; overheadMib = 16; }; restart.delayMs = 60000;";
 const GREEDY_UNIT: &str = "blixard-vm-default-greedy-run.service";
 
 pub(crate) fn run(context: &mut Context) -> anyhow::Result<()> {
