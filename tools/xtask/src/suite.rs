@@ -15,6 +15,9 @@ use crate::{lanes, step};
 /// More parallel scenarios have not been tested. Their hosts share one kernel and its locks.
 const MAX_LANES: usize = 4;
 
+/// The long suite runs the model tests and property tests with more cases than CI has time for.
+const LONG_MODEL_SIZES: [(&str, &str); 2] = [("BLIXARD_MODEL_STEPS", "2000"), ("PROPTEST_CASES", "300")];
+
 /// Runs the Cargo tests and then the scenarios: those of CI, or a part of the whole suite.
 pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
@@ -27,7 +30,8 @@ pub(crate) fn test(shard: Option<Shard>, jobs: Option<usize>) -> anyhow::Result<
     if is_root() {
         install_for_root(&workspace)?;
     }
-    let mut results = vec![step::cargo(&workspace, &nextest, &[])];
+    let model_sizes: &[_] = if shard.is_some() { &LONG_MODEL_SIZES } else { &[] };
+    let mut results = vec![step::cargo(&workspace, &nextest, model_sizes)];
     if shard.is_some_and(Shard::is_last) {
         let rustdoc = ["doc", "--workspace", "--no-deps"];
         results.push(step::cargo(&workspace, &rustdoc, &[("RUSTDOCFLAGS", "-D warnings")]));

@@ -188,7 +188,7 @@ fn faults(
 
 #[test]
 fn no_sequence_of_commands_loses_data_or_serves_the_wrong_data() {
-    let steps = std::env::var("BLIXARD_MODEL_STEPS").map_or(2000, |steps| steps.parse().unwrap());
+    let steps = std::env::var("BLIXARD_MODEL_STEPS").map_or(600, |steps| steps.parse().unwrap());
     let seeds =
         (0..steps / STEPS_PER_SEED).flat_map(|seed| [seed, SHARE_SEEDS + seed, AUTOMATIC_SEEDS + seed]);
     let found = faults(SUPPORTED_VERSIONS.newest, seeds.chain(RARE_SEEDS));
@@ -197,8 +197,13 @@ fn no_sequence_of_commands_loses_data_or_serves_the_wrong_data() {
 
 #[test]
 fn model_finds_the_faults_of_version_10() {
-    let found = faults(StateMachineVersion(10), 0..100);
-    for fault in [oracle::DAMAGED, oracle::EMPTY, oracle::LAST_BACKUP, oracle::UNREQUESTED] {
-        assert!(found.contains_key(fault), "{fault}: {:#?}", found.keys());
+    let mut missing = vec![oracle::DAMAGED, oracle::EMPTY, oracle::LAST_BACKUP, oracle::UNREQUESTED];
+    for seed in 0..100 {
+        let found = faults(StateMachineVersion(10), std::iter::once(seed));
+        missing.retain(|fault| !found.contains_key(fault));
+        if missing.is_empty() {
+            return;
+        }
     }
+    panic!("no seed finds {missing:?}");
 }

@@ -323,7 +323,7 @@ fn kind(command: &Command, refused: Option<&Rejection>) -> &'static str {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
     fn no_sequence_of_commands_moves_shrinks_or_loses_a_volume(ops in prop::collection::vec(ops(), 1..80)) {
@@ -342,7 +342,9 @@ fn generated_sequences_cover_interesting_cases() {
         for (case, times) in run(&ops) {
             *reached.entry(case).or_default() += times;
         }
+        if reached.len() == 10 && reached.values().all(|count| *count >= 5) {
+            return;
+        }
     }
-    assert_eq!(reached.len(), 10, "{reached:?}");
-    assert!(reached.values().all(|count| *count >= 5), "{reached:?}");
+    panic!("fewer than ten cases were reached five times: {reached:?}");
 }
