@@ -23,11 +23,7 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         }),
         step::step("compatibility of the proto files", || api::check(&workspace)),
         step::step("the manual and its links", || site::build(&workspace).map(drop)),
-        step::cargo(
-            &workspace,
-            &["clippy", "--workspace", "--all-targets"],
-            &[("CARGO_BUILD_WARNINGS", "deny")],
-        ),
+        clippy(&workspace),
         step::step("tests named in the docs", || documented_tests::check(&workspace)),
     ]
     .into_iter()
@@ -42,6 +38,13 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         "verification failed:\n{}\nhint: `cargo xtask fix` fixes formatting and simple lints",
         failures.join("\n")
     )
+}
+
+/// If clippy is the workspace's compiler, as in `.ci/run`, the build of the tests lints them too.
+fn clippy(workspace: &Workspace) -> anyhow::Result<()> {
+    let is_compiler = std::env::var_os("RUSTC_WORKSPACE_WRAPPER").is_some_and(|name| name == "clippy-driver");
+    let command = if is_compiler { "build" } else { "clippy" };
+    step::cargo(workspace, &[command, "--workspace", "--all-targets"], &[("CARGO_BUILD_WARNINGS", "deny")])
 }
 
 /// The files that git tracks or would track, relative to the root of the workspace.
