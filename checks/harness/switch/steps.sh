@@ -53,7 +53,7 @@ update_and_roll_back() {
 
 # NixOS stops units in a random order, so this is repeated.
 disable_and_enable() {
-    local nft switch=(nixos-rebuild switch --flake .#alpha --no-reexec) enabled
+    local nft switch=(nixos-rebuild switch --flake .#alpha --no-reexec) enabled left
     enabled=$(readlink /run/current-system)
     nft=$(readlink -f "$(command -v nft)")
     sed -i 's/services.blixard.enable = true/services.blixard.enable = false/' blixard.nix
@@ -62,7 +62,10 @@ disable_and_enable() {
         "${switch[@]}"
         switch=("$(readlink /run/current-system)/bin/switch-to-configuration" switch)
         [ "$(lives)" = "stopped stopped" ]
-        [ -z "$(systemctl list-units --no-legend 'blixard*'; pgrep 'haproxy|blixard'; ip netns; "$nft" list tables | grep blixard)" ]
+        left=$(systemctl list-units --no-legend 'blixard*'; pgrep 'haproxy|blixard'; ip netns; "$nft" list tables)
+        # Forwarding stays on until a reboot, so the table that limits it stays too.
+        grep -q 'table inet blixard_forwarding_ipv4' <<<"$left"
+        [ -z "$(sed '/blixard.forwarding/d; /^table /{/blixard/!d}' <<<"$left")" ]
         [ "$(network)" = "$original" ]
         "$enabled/bin/switch-to-configuration" switch
         await fetch
