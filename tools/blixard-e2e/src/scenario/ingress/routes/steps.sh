@@ -167,7 +167,9 @@ failures() {
 }
 
 rate_limit() {
+    # The next step needs the site, which would answer 503 without its certificate.
     policy 'ingress.acme = { email = "a@b.test"; acceptTerms = true; server = "https://127.0.0.1:9/dir"; };
+      ingress.plainHttp = [ "site.example.localhost" ];
       tenants = { default.allow.domains = [ "*.localhost" ]; shop.allow.domains = [ "*.localhost" ]; };'
     for name in far www; do soon has "$name.$zone: the authority's rate limit is reached: too many" blixard ingress list; done
     has 'may begin in 180' blixard ingress renew www.$zone
