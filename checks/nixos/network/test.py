@@ -52,7 +52,7 @@ with subtest("beside a user-mode interface, a guest reaches other machines throu
 with subtest("a refused connection to a private address is a problem, with the line that allows it"):
     machine.succeed("ip -n lan address add 10.84.0.1/24 dev wire && ip address add 10.84.0.254/24 dev lan0")
     machine.fail("blixard vm exec client -- ping -c 1 10.84.0.1")
-    machine.wait_until_succeeds("blixard status | grep 'allowTo = . .10.84.0.1'", timeout=60)
+    machine.wait_until_succeeds("""blixard status | grep -F 'allowTo = [ "10.82.0.0/24" "10.84.0.1"'""", timeout=60)
 
 with subtest("the host forwards only for guests, and the guard outlives the daemon"):
     machine.succeed("systemctl stop blixardd && nft flush ruleset")
