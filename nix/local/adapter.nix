@@ -112,6 +112,8 @@ let
       "schedule"
     ]
     // {
+      # The flake's policy is not applied, so its repositories are neither used nor searched for earlier data.
+      autoBackup = false;
       update = removeAttrs spec.update or { } [ "promote" ] // when (spec ? replicas) { minHealthyMs = 0; };
       interfaces = map (interface: removeAttrs interface [ "bridge" ]) spec.interfaces or [ ];
       ports = builtins.mapAttrs (_: localPort) spec.ports or { };

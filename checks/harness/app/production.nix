@@ -57,11 +57,19 @@ in
               socket = "cache.sock";
             }
           ];
-          volumes = nixpkgs.lib.singleton {
-            name = "disk";
-            image = "/srv/images/shop.img";
-            sizeMib = 8;
-          };
+          volumes = [
+            {
+              name = "disk";
+              image = "/srv/images/shop.img";
+              sizeMib = 8;
+            }
+            # It starts empty, although nothing has checked the flake's repository.
+            {
+              name = "state";
+              image = "state.img";
+              sizeMib = 8;
+            }
+          ];
           secrets = [ "key" ];
           generatedSecrets.key = { };
           backup.to = "offsite";
