@@ -17,6 +17,8 @@ let
     (lib.splitString "```")
     lib.head
     (lib.replaceString "inherit nixpkgs;" ''inherit nixpkgs; modules = [ (blixard + "/checks/patient.nix") ];'')
+    # The scenario pings this address, which stands for the internet but is private.
+    (lib.replaceString "site = {" ''site = { blixard.vm.network.allowTo = [ "10.77.0.254" ];'')
   ];
   profiles = ''
     outputs = { self, nixpkgs, blixard }: {

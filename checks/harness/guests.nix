@@ -8,10 +8,15 @@ let
       values = [ host ];
     }
   ];
+  # The scenario pings this address, which stands for the internet but is private.
+  outside.blixard.vm.network.allowTo = [ "10.77.0.254" ];
 in
 {
   web = {
-    imports = [ profiles.web ];
+    imports = [
+      profiles.web
+      outside
+    ];
     blixard.vm.placement.constraints = on "beta";
     blixard.vm.ports.http = {
       port = 80;
@@ -19,7 +24,10 @@ in
     };
   };
   database = {
-    imports = [ profiles.database ];
+    imports = [
+      profiles.database
+      outside
+    ];
     blixard.profiles.database.sizeMib = 256;
     blixard.vm.placement.constraints = on "gamma";
     blixard.vm.secrets = [ "db-password" ];
