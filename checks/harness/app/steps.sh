@@ -144,7 +144,7 @@ isolation() {
     edit "sed -i 's|.*# more|other = vm \"\" { shares = [ (share \"a\" true // { source = \"/var/lib\"; }) ]; }; # more|' production.nix"
     settles "overlaps Blixard's own directory"
     edit "sed -i 's/.*# more/other = vm \"\" { credentials.token = \"token\"; }; # more/' production.nix"
-    within 300 says "write it to /home/alice/.config/blixard-dev/credentials/default/token"
+    settles "write it to /home/alice/.config/blixard-dev/credentials/default/token"
     alice 'install -D -m 600 /srv/media/song ~/.config/blixard-dev/credentials/default/token'
     edit 'touch production.nix'
     settles
