@@ -64,9 +64,10 @@ let
       systemd.services.wiki = {
         wantedBy = [ "multi-user.target" ];
         script = ''
-          until ls -d /sys/class/net/en*; do sleep 10; done
-          echo /sys/class/net/en* "$(</etc/machine-id)" | tee -a /srv/pages/boots >>/srv/disk/boots
-          readlink -f /sys/class/net/en*/device >/srv/slot
+          until address=$(grep -l 02:00:00:00:00:01 /sys/class/net/en*/address); do sleep 10; done
+          link=$(dirname "$address")
+          echo "$link $(</etc/machine-id)" | tee -a /srv/pages/boots >>/srv/disk/boots
+          readlink -f "$link/device" >/srv/slot
           sync
           exec ${pkgs.busybox}/bin/busybox httpd -f -h /srv
         '';

@@ -9,7 +9,7 @@ boots() { curl -fsS --max-time 10 "${@:2}" "$1"/{pages,disk}/boots | uniq -c | a
 # Both files have one equal line for each boot.
 serves() {
     for _ in $(seq 9); do soon is "$1" boots 10.83.0.2 2>/dev/null && break; done
-    is "$1" boots 10.83.0.2
+    is "$1" boots 10.83.0.2 || { curl -fsS 10.83.0.2/pages/boots >&2 && false; }
 }
 
 start() {
